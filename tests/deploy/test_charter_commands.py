@@ -10,10 +10,12 @@ import pytest
 from tests.support.changing_community import ChangingCommunity, create_hosts
 from tests.support.community import Community, veilgrid
 from tests.support.free_ports import free_ports
+from veilgrid.control.flexibility.settings import FlexibilitySettings
 from veilgrid.deploy.daily.prices import day_terms
 from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.log.records import ChangeCharter, digest
+from veilgrid.deploy.log.records import ChangeCharter, Charter, digest
 from veilgrid.deploy.members.charter import with_new_bus
+from veilgrid.deploy.members.descriptions import differences
 from veilgrid.deploy.members.host import Host
 from veilgrid.deploy.members.network import FLAT_LINE
 from veilgrid.deploy.members.service import check_edits
@@ -49,6 +51,8 @@ def lose_host(community: ChangingCommunity, name: str) -> None:
 def test_a_second_organisation_confirms_each_household(community: ChangingCommunity) -> None:
     token = community.invite("home-2", "cleo", "--metering-point", "DE001", "--power", 22)
     joined = community.join("cleo", token)
+    output = veilgrid("join", community.home / "cleo", "--invitation", token)
+    assert all(text in output for text in (joined["id"], "point: DE001", "power: 22 kW"))
     community.start("cleo")
     assert community.approve(joined, "dso")["approvals_missing"] == 1, "its party is no second one"
     assert community.members() == {"anna-site"}
@@ -158,6 +162,48 @@ def test_a_new_house_and_a_flat_get_members(community: ChangingCommunity) -> Non
     veilgrid("member", "add-device", community.home / "flat-1a", "gen", "generator", "p_max_kw=1")
 
 
+def test_an_approver_sees_every_byte_and_approves_no_unusable_charter(
+    community: ChangingCommunity,
+) -> None:
+    old = community.state().charters[0].charter
+
+    def with_file(name: str, content: bytes) -> Charter:
+        return Charter.of(old.deployment, old.buses, old.files | {name: content})
+
+    table = with_file("members.csv", b"member,share\n# note\nhome-1,2\n")
+    for content, shown in (
+        (b"member,share\n# note\x1chome-1,2\n", "  -home-1,2"),
+        (b"member,share\n# not\xe9\nhome-1,9\n", "  +home-1,9"),
+    ):
+        assert shown in differences(table, with_file("members.csv", content))
+    change = ChangeCharter(with_file("public/branches.csv", b"nothing\n"), digest(old))
+    outcome = Host.open(community.dso).propose(change)
+    with pytest.raises(InputError, match="branches"):
+        community.approve({"id": outcome.id}, "coop")
+
+
+def test_a_party_is_added_and_flexibility_is_offered(community: ChangingCommunity) -> None:
+    town = community.home / "town"
+    veilgrid("join", town, "--role", "party", "--base-port", 4010)
+    change = community.call("charter", "add-party", "coop", town / "town.request")
+    veilgrid("join", town, change["bundle"])
+    community.start("town")
+    assert edits(community, "town") == ""
+    community.approve(change, "third", "fourth")
+    community.world.skip_days(3)
+    for key, problem in (("price=1", "price_per_kwh"), ("sources=anna-site", "choose among")):
+        with pytest.raises(InputError, match=problem):
+            community.call("charter", "set", "town", f"flexibility.{key}")
+    lose_host(community, "dso")  # Four of five parties must approve, so the new one is needed.
+    values = ("flexibility.sources=town-party,operator", "flexibility.price_per_kwh=0.9")
+    change = community.call("charter", "set", "town", *values)
+    assert community.approve(change, "coop", "third")["approvals_missing"] == 1
+    community.approve(change, "fourth")
+    rules = community.state("anna").charters[-1].charter.deployment
+    expected = FlexibilitySettings(sources=("town-party", "operator"), price_per_kwh=0.9)
+    assert (rules.degree, rules.flexibility) == (2, expected)
+
+
 def test_a_party_moves_without_notice(community: ChangingCommunity) -> None:
     move = community.call("charter", "move", "coop", "fourth-party", "localhost")
     community.approve(move, "third", "fourth")
@@ -195,10 +241,11 @@ def test_the_operator_and_its_party_are_replaced_after_the_loss_of_its_host(
         roles = ("--role", "operator", "--role", "party")
         veilgrid("join", town, *roles, "--base-port", free_ports(1) - DAILY_INPUTS_PORT_OFFSET)
         change = community.call("charter", "replace", "coop", "party-1", town / "town.request")
-        veilgrid("join", town, change["bundle"])
+        assert f"approve DIR {change['id']}" in veilgrid("join", town, change["bundle"])
         processes = Host.open(town).processes
         assert [check_files(process, time.time()) for process in processes] == [[]] * 3
         community.start("town")
+        assert edits(community, "town") == "", "its files are those of the pending charter"
         community.approve(change, "third", "fourth")
         community.world.skip_days(3)
         lose_host(community, "fourth")  # From here on, the log needs the new party.

@@ -33,8 +33,9 @@ def test_the_options_reach_the_bill_and_the_control(run_init):
     deployment, warnings = run_init(
         *("--community-price", "dynamic", "--network-fee", "2 ct/kWh", "--key", "hybrid"),
         *("--shared-only", "--no-grid-energy-sharing", "--max-power", 30, "--hosted", "home-2"),
-        *("--flexibility", "90 ct/kWh"),
+        *("--flexibility", "90 ct/kWh", "--compare-offers"),
     )
+    assert deployment.compare_offers
     assert (deployment.flexibility.sources, deployment.flexibility.price_per_kwh) == (
         ("operator",),
         0.9,
@@ -72,8 +73,21 @@ def test_a_community_can_be_set_up_without_devices(run_init, tmp_path):
     for name in ("available_kw.csv", "heat_kw.csv"):
         (tmp_path / "street" / name).unlink(missing_ok=True)
     assert not open_scenario(tmp_path / "street").devices
-    run_init("--community-price", "dynamic", "--prices", "fixed")
+    deployment, _ = run_init("--community-price", "dynamic", "--prices", "fixed")
+    assert (deployment.member_power_max_kw, deployment.compare_offers) == (44, False)
     assert read_inputs_file(tmp_path / "dso" / "inputs.toml").buy.fixed
+
+
+def test_the_default_power_leaves_room_for_the_largest_customer(run_init, tmp_path):
+    (tmp_path / "street" / "devices.csv").write_text(
+        "device,bus,kind,p_max_kw\nmill,home-2,generator,100\n"
+    )
+    for name in ("available_kw.csv", "heat_kw.csv"):
+        (tmp_path / "street" / name).unlink(missing_ok=True)
+    street = open_scenario(tmp_path / "street")
+    index = [bus.name for bus in street.network.buses].index("home-2")
+    needed_kw = 2 * (100 + 1e3 * street.load_p_mw[index].max())
+    assert 0 <= run_init("--community-price", "mean")[0].member_power_max_kw - needed_kw <= 1
 
 
 @pytest.mark.parametrize(

@@ -52,6 +52,10 @@ REQUESTS_FOLDER: Final = "requests"
 BUNDLES_FOLDER: Final = "bundles"
 HOST_SEED_FILE: Final = "vacant-buses.key"
 """The private half of `SigningRequest.host_key`, in ``keys/``."""
+SAFER_WHEN_HIGHER: Final = (
+    *("min_group_size", "signal_noise_kw", "signal_period_s"),
+    *("join_approvals", "notice_days"),
+)
 _DOMAIN: Final = "join/1"
 _BUNDLE_BYTES_MAX: Final = 256 << 20
 _ARCHIVE_ERRORS: Final = (
@@ -60,6 +64,7 @@ _ARCHIVE_ERRORS: Final = (
 )
 """The exceptions that `zipfile` raises for a damaged archive."""
 _CONTRACT_TABLES: Final = ("shares.csv", "members.csv")
+_CHANGE_FILE: Final = "change.msgpack"
 _SHARED_FILES: Final = (
     DEPLOYMENT_FILE,
     POLICY_FILE,
@@ -70,7 +75,7 @@ _SHARED_FILES: Final = (
 _NAME: Final = r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}"
 _ALLOWED_PATHS: Final = re.compile(
     rf"{'|'.join(_SHARED_FILES)}|nodes/{_NAME}\.toml|keys/{_NAME}(\.ca)?\.pem"
-    rf"|{SITES_FOLDER}/{_NAME}/{_NAME}"
+    rf"|{SITES_FOLDER}/{_NAME}/{_NAME}|{_CHANGE_FILE}"
 )
 
 
@@ -237,14 +242,17 @@ def approved_requests(folder: Path) -> list[SigningRequest]:
     ]
 
 
-def write_bundles(folder: Path) -> list[Path]:
-    """Write a bundle for each organisation that has its own keys, and return the paths."""
+def write_bundles(folder: Path, change: bytes = b"") -> list[Path]:
+    """Write a bundle for each organisation that has its own keys, and return the paths.
+
+    ``change`` is an encoded change of the charter, which a party approves by installing its bundle.
+    """
     paths = []
     (folder / BUNDLES_FOLDER).mkdir(mode=0o700, exist_ok=True)
-    members = {entry.node for entry in read_deployment(folder / DEPLOYMENT_FILE).process}
+    listed = {(e.node, e.verify_key) for e in read_deployment(folder / DEPLOYMENT_FILE).process}
     for request in approved_requests(folder):
         files: dict[str, Path] = {}
-        for node in members & {process.entry.node for process in request.processes}:
+        for node, _ in listed & {(entry.node, entry.verify_key) for entry in request.entries()}:
             names = [f"nodes/{node}.toml", f"keys/{node}.pem", f"keys/{node}.ca.pem"]
             files |= {name: folder / name for name in names}
             data = folder / SITES_FOLDER / node
@@ -252,6 +260,7 @@ def write_bundles(folder: Path) -> list[Path]:
             files |= {f"{SITES_FOLDER}/{node}/{path.name}": path for path in template.glob("[!.]*")}
         if files:
             contents = {name: path.read_bytes() for name, path in files.items() if path.is_file()}
+            contents |= {_CHANGE_FILE: change} if change else {}
             paths.append(folder / BUNDLES_FOLDER / f"{request.organisation}{BUNDLE_SUFFIX}")
             write_private(paths[-1], _pack_bundle(folder, contents))
     return paths
@@ -308,6 +317,11 @@ def install_bundle(
     ]
 
 
+def bundled_change(bundle: Path) -> bytes:
+    """Return the encoded change of the charter that a bundle carries; empty if it has none."""
+    return _unpack(bundle).get(_CHANGE_FILE, b"")
+
+
 def _install_files(
     folder: Path,
     files: Mapping[str, bytes],
@@ -320,13 +334,15 @@ def _install_files(
         offered = load(files[DEPLOYMENT_FILE].decode(), DeploymentFile, where)
     except UnicodeDecodeError:
         raise SetupError(f"{DEPLOYMENT_FILE} in {where} is not UTF-8 text") from None
-    if not accepts_weaker_privacy and (changes := _privacy_losses(folder, offered)):
-        raise SetupError(
-            f"{where} would weaken your privacy: {'; '.join(changes)}. Nothing was changed. "
-            "If the community has agreed on this, repeat the command with --accept-weaker-privacy"
-        )
+    try:
+        losses = privacy_losses(read_deployment(folder / DEPLOYMENT_FILE), offered)
+    except (ConfigError, SetupError):  # This is the first bundle, or it repairs a damaged file.
+        losses = []
+    if not accepts_weaker_privacy:
+        reject_losses(losses, where)
     # An invalid file must not be installed: the next bundle could not be compared with it.
     validate_deployment(offered, f"{DEPLOYMENT_FILE} in {where}")
+    _check_organisations(offered, where)
     for node in nodes:
         if not (folder / "nodes" / f"{node}.toml").exists():
             _check_node_file(node, files[f"nodes/{node}.toml"], where)
@@ -341,7 +357,7 @@ def _install_files(
     others = [
         name
         for name in files
-        if not name.startswith(f"{SITES_FOLDER}/") and name != DEPLOYMENT_FILE
+        if not name.startswith(f"{SITES_FOLDER}/") and name not in (DEPLOYMENT_FILE, _CHANGE_FILE)
     ]
     for name in _CONTRACT_TABLES:  # A table that the operator has withdrawn would stop all bills.
         if name not in files and (folder / name).is_file():
@@ -353,12 +369,17 @@ def _install_files(
         write_public(folder / name, files[name])
 
 
-def _privacy_losses(folder: Path, offered: DeploymentFile) -> list[str]:
+def reject_losses(losses: Sequence[str], where: str) -> None:
+    """Raise a `SetupError` if a bundle would weaken privacy."""
+    if losses:
+        raise SetupError(
+            f"{where} would weaken your privacy: {'; '.join(losses)}. Nothing was changed. "
+            "If the community has agreed on this, repeat the command with --accept-weaker-privacy"
+        )
+
+
+def privacy_losses(installed: DeploymentFile, offered: DeploymentFile) -> list[str]:
     """Describe each way in which a membership file protects less than the installed one."""
-    try:
-        installed = read_deployment(folder / DEPLOYMENT_FILE)
-    except (ConfigError, SetupError):  # This is the first bundle, or it repairs a damaged file.
-        return []
 
     def lowest_degree(deployment: DeploymentFile) -> int:
         party_count = sum(entry.role == "party" for entry in deployment.process)
@@ -374,20 +395,32 @@ def _privacy_losses(folder: Path, offered: DeploymentFile) -> list[str]:
             lowest_degree(offered) < lowest_degree(installed)
         ),
         "attestation is turned off": installed.attested and not offered.attested,
-        "min_group_size is lowered": offered.min_group_size < installed.min_group_size,
         "partial_meter_files lets the operator probe your readings": (
             offered.partial_meter_files and not installed.partial_meter_files
         ),
         "compare_offers lets the operator test your live offers": (
             offered.compare_offers and not installed.compare_offers
         ),
-        "signal_noise_kw is lowered": offered.signal_noise_kw < installed.signal_noise_kw,
-        "signal_period_s is lowered": offered.signal_period_s < installed.signal_period_s,
         "another process reports the substation's meter": (
             offered.substation_meter not in ("", installed.substation_meter)
         ),
     }
+    losses |= {
+        f"{key} is lowered": getattr(offered, key) < getattr(installed, key)
+        for key in SAFER_WHEN_HIGHER
+    }
     return [description for description, applies in losses.items() if applies]
+
+
+def _check_organisations(deployment: DeploymentFile, where: str) -> None:
+    """Reject names of organisations with which the operator's host would count as two."""
+    requested = [entry for entry in deployment.process if entry.node.endswith("-party")]
+    false = [e for e in requested if e.organisation not in ("", e.node.removesuffix("-party"))]
+    names = {entry.organisation or entry.node for entry in requested}
+    false += [e for e in deployment.process if e.role == "operator" and e.organisation in names]
+    if false:
+        problem = f"says that {false[0].organisation!r} runs {false[0].node}"
+        raise SetupError(f"{where} {problem}, which would falsify approvals; nothing was installed")
 
 
 def _check_node_file(node: str, content: bytes, where: str) -> None:

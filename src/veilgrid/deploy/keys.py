@@ -72,6 +72,7 @@ class KeyFolder:
     """The keys of a deployment in one folder: ``deployment.toml``, ``keys``, ``authority``.
 
     :meth:`states` also works on a host that holds only the keys of its own processes.
+    ``processes`` take the place of those in the membership file, which a community's log outdates.
     """
 
     def __init__(
@@ -79,13 +80,14 @@ class KeyFolder:
         folder: Path,
         provider: "SoftwareProvider | None" = None,
         keys: Path | None = None,
+        processes: Sequence[ProcessEntry] = (),
     ) -> None:
         self.folder = folder
         self.keys = keys or folder / "keys"
-        self._provider = provider
+        self._provider, self._processes = provider, processes
 
     @classmethod
-    def open(cls, folder: Path) -> "KeyFolder":
+    def open(cls, folder: Path, processes: Sequence[ProcessEntry] = ()) -> "KeyFolder":
         """Return the keys of an existing deployment; its root key decrypts the sealed ones."""
         if not (folder / DEPLOYMENT_FILE).is_file():
             advice = "`veilgrid init` makes such a folder"
@@ -93,7 +95,8 @@ class KeyFolder:
         files = node_files(folder)
         settings = read_settings(files[0]) if files else None
         is_sealed = settings is not None and settings.file.sealed
-        return cls(folder, settings.software_provider() if settings and is_sealed else None)
+        provider = settings.software_provider() if settings and is_sealed else None
+        return cls(folder, provider, processes=processes)
 
     def deployment(self) -> DeploymentFile:
         """Return the membership file."""
@@ -192,11 +195,9 @@ class KeyFolder:
             for entry in selected
             if entry.node in remote
         ]
-        findings += [
-            Finding(settings.node, "is known to the community's log by its key", _SUCCESSION)
-            for settings in map(read_settings, node_files(self.folder))
-            if settings.node in nodes and settings.state.exists(LOG_BASE)
-        ]
+        if any(read_settings(path).state.exists(LOG_BASE) for path in node_files(self.folder)):
+            problem = "is known to the community's log by its key"
+            findings += [Finding(node, problem, _SUCCESSION) for node in nodes]
         if findings:
             raise InputError(findings)
         authority = Authority.load(self.folder / _CURRENT_CA)
@@ -266,7 +267,7 @@ class KeyFolder:
     # -- helpers ---------------------------------------------------------------------------------
 
     def _select(self, nodes: Iterable[str]) -> list[ProcessEntry]:
-        entries = {entry.node: entry for entry in self.deployment().process}
+        entries = {entry.node: entry for entry in self._processes or self.deployment().process}
         names = list(nodes) or list(entries)
         known = ", ".join(entries)
         findings = [
@@ -292,6 +293,8 @@ class KeyFolder:
 
     def _issue(self, authority: Authority, entry: ProcessEntry, valid_days: float) -> None:
         request = self.remote_processes().get(entry.node)
+        if request is None and self._processes and not self._is_local(entry.node):
+            return  # It has joined through the log, and makes its own certificates.
         if request is not None:  # Its key is on another host, so that key is certified again.
             certificate = authority.sign(
                 request.request.encode(),

@@ -190,6 +190,7 @@ def add(folder: Path, entry: ProcessEntry, valid_days: float) -> ProcessEntry:
         host=entry.host,
         port=entry.port,
         buses=entry.buses,
+        organisation="" if entry.role == "site" else existing[0].organisation,
     )
     template = read_settings(folder / "nodes" / f"{existing[0].node}.toml").file
     state = f"../state/{added.node}"
@@ -282,6 +283,9 @@ def _write_files(
     has_root = spec.is_software_accepted or spec.is_sealed
     provider = _software_root(folder, spec) if has_root else None
     keys = KeyFolder(folder, provider if spec.is_sealed else None)
+    # Founders reject an operator that bears the name of another party's organisation.
+    taken = {request.organisation for request in requests}
+    organisation = f"{spec.name} (operator)" if spec.name in taken else spec.name
     processes = [
         ProcessEntry(
             node=process.node,
@@ -290,7 +294,7 @@ def _write_files(
             host=process.host,
             port=process.port,
             buses=process.buses,
-            organisation=spec.name if spec.inputs_text and process.role != "site" else "",
+            organisation=organisation if spec.inputs_text and process.role != "site" else "",
         )
         for process in _local_entries(spec, requests)
     ]

@@ -14,11 +14,13 @@ import click
 import msgspec
 
 from veilgrid.deploy.daily.sources import OPERATOR_SOURCE
-from veilgrid.deploy.enrolment import read_request
+from veilgrid.deploy.enrolment import approved_requests, read_request, write_bundles
+from veilgrid.deploy.log.folder import log_id
 from veilgrid.deploy.log.records import Charter
 from veilgrid.deploy.members import charter as changes
 from veilgrid.deploy.members.descriptions import (
     Description,
+    community_id,
     describe_process,
     pending_changes,
     printable,
@@ -26,8 +28,9 @@ from veilgrid.deploy.members.descriptions import (
     trust_notice,
     upcoming_changes,
 )
+from veilgrid.deploy.members.edited_rules import edited_change
 from veilgrid.deploy.members.edits import edit_warning, edited_items
-from veilgrid.deploy.members.host import Host, Outcome
+from veilgrid.deploy.members.host import Host, Outcome, community_host
 from veilgrid.deploy.members.network import FLAT_LINE
 from veilgrid.deploy.members.rules import LOCAL_KEYS
 from veilgrid.deploy.settings import INPUTS_FILE
@@ -74,7 +77,7 @@ def show(folder: Path, as_json: bool) -> int:
       veilgrid charter show dso
     """
     host = Host.open(folder)
-    state = host.state()
+    state, identifier = host.state(), community_id(log_id(host.main))
     deployment, is_founded = state.deployment_on(state.today), bool(state.founded_day)
     rules = {key: value for key, value in rules_of(deployment).items() if key not in LOCAL_KEYS}
     sources = state.charter_on(state.today).files.get(INPUTS_FILE, b"").decode(errors="replace")
@@ -96,10 +99,12 @@ def show(folder: Path, as_json: bool) -> int:
         click.echo(f"warning: {warning}", err=True)
     if as_json:
         summary = {"day": state.today, "founded": is_founded, "rules": rules, "sources": sources}
+        summary |= {"community_id": identifier}
         summary |= {"processes": deployment.process, "members": members, "remarks": warnings}
         click.echo(msgspec.json.encode(summary | {"pending": pending, "upcoming": upcoming}))
         return 0
     sections = {
+        "community ID": [identifier],
         f"rules on {state.today}": [f"{key} = {json.dumps(value)}" for key, value in rules.items()],
         "sources of prices and limits": list(filter(None, sources.splitlines())),
         "processes": list(map(describe_process, deployment.process)),
@@ -259,6 +264,25 @@ def withdraw(folder: Path, identifier: str, as_json: bool) -> int:
     return 0
 
 
+def pack_bundles(folder: Path) -> list[Path]:
+    """Pack the founders' bundles again, and propose the edits that they would once have carried."""
+    change = None
+    try:
+        if (host := community_host(folder)) and (change := edited_change(host)):
+            click.echo(change_text(host, host.propose(change)), err=True)
+    except InputError as error:
+        change = None
+        click.echo(f"warning: the edited files of {folder} are not proposed: {error}", err=True)
+    data = msgspec.msgpack.encode(change) if change else b""
+    return write_bundles(folder, data) if approved_requests(folder) else []
+
+
+def change_text(host: Host, outcome: Outcome) -> str:
+    """Return a change of the charter that this host has just approved, and its progress."""
+    item = _find_change(host, outcome, is_charter=True)
+    return "\n".join([*(_lines(item) if item else ()), progress_text(outcome)])
+
+
 def progress_text(outcome: Outcome) -> str:
     """Return the state of a change, with the next step."""
     command = f"`veilgrid charter approve DIR {outcome.id}`"
@@ -305,18 +329,23 @@ def _report(
     host: Host, outcome: Outcome, as_json: bool, start_day: str | None = None, **more: str
 ) -> int:
     """Print a change's progress; ``start_day`` is the requested one, and None for no charter."""
-    state = host.expected_state()
-    items = [item for item in pending_changes(state) if item.id == outcome.id]
-    if not items and start_day is not None:
-        items = upcoming_changes(state, state.today)[-1:]
-    start = items[0].start if items else ""
+    item = _find_change(host, outcome, is_charter=start_day is not None)
+    start = item.start if item else ""
     if start_day and start > start_day:
         click.echo(f"warning: the notice period delays the start to {start}", err=True)
     if as_json:
         click.echo(json.dumps(msgspec.structs.asdict(outcome) | {"start": start} | more))
     else:
-        click.echo("\n".join([*(_lines(items[0]) if items else ()), progress_text(outcome)]))
+        click.echo("\n".join([*(_lines(item) if item else ()), progress_text(outcome)]))
     return 0
+
+
+def _find_change(host: Host, outcome: Outcome, *, is_charter: bool) -> Description | None:
+    state = host.expected_state()
+    items = [item for item in pending_changes(state) if item.id == outcome.id]
+    if not items and is_charter:
+        items = upcoming_changes(state, state.today)[-1:]
+    return items[0] if items else None
 
 
 def _lines(item: Description) -> list[str]:

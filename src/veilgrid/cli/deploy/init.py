@@ -12,6 +12,7 @@ and ``remarks`` are warnings about the input.
 """
 
 import json
+import math
 import os
 from collections import Counter
 from collections.abc import Collection
@@ -24,16 +25,11 @@ from click.core import ParameterSource
 
 from veilgrid.billing.sharing import SharingKey
 from veilgrid.billing.terms_input import parse_amount, parse_community_price
+from veilgrid.cli.deploy.charter import pack_bundles
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.deploy import scaffold
 from veilgrid.deploy.deployment_file import GROUP_SIZE_MIN, PARTIES_MAX, POWER_LIMIT_KW
-from veilgrid.deploy.enrolment import (
-    BUNDLE_SUFFIX,
-    BUNDLES_FOLDER,
-    approved_requests,
-    read_request,
-    write_bundles,
-)
+from veilgrid.deploy.enrolment import BUNDLE_SUFFIX, BUNDLES_FOLDER, read_request
 from veilgrid.deploy.folder_files import FIXED_TARIFF, inputs_text
 from veilgrid.deploy.keys import KeyFolder
 from veilgrid.deploy.member_data import SITES_FOLDER, unchanged_folder_notices
@@ -236,7 +232,14 @@ _MASKED_WARNING = (
     type=click.FloatRange(1, POWER_LIMIT_KW),
     metavar="KW",
     help="Power of the largest member's connection in kW. It bounds each member's readings, live "
-    "offers and declared range. Default: 1000.",
+    "offers and declared range. Default: 44, or twice the peak load and ratings of the "
+    "scenario's largest customer if that is more.",
+)
+@click.option(
+    "--compare-offers",
+    is_flag=True,
+    help="Compare live offers with the grid operator's meter files each day, as a backtest does. "
+    "Only for an operator that receives all members' readings.",
 )
 @click.option(
     "--flexibility",
@@ -421,7 +424,7 @@ def _next_day(
         inputs_text=inputs_text(prices) if prices else "",
     )
     after = write_next_day(folder, day)
-    bundles = write_bundles(folder) if approved_requests(folder) else []
+    bundles = pack_bundles(folder)
     if prices:
         write_services(folder, [path.stem for path in local_node_files(folder)], folder.absolute())
     for notice in unchanged_folder_notices(folder):
@@ -432,7 +435,8 @@ def _next_day(
         click.echo(json.dumps({**summary, "remarks": warnings}))
         return 0
     if any(folder.glob(f"state/*/{LOG_BASE.pattern}")):
-        click.echo(f"{name} is in {folder}; `veilgrid charter propose {folder}` proposes it")
+        click.echo(f"{name} is in {folder}; it applies once the parties have approved it")
+        click.echo(f"unless it is proposed above, run `veilgrid charter propose {folder}`")
         return 0
     copied = f"{DEPLOYMENT_FILE} and {PUBLIC_PARAMETERS_FILE}" if is_sealed else DEPLOYMENT_FILE
     click.echo(f"the next day is {name}; copy {copied} to every host")
@@ -495,8 +499,14 @@ def _services(
         advice = f"choose from {', '.join(vacant)}" if vacant else ""
         problem = "is not a customer's bus without a process of its own"
         raise InputError(Finding(f"--hosted {bus}", problem, advice) for bus in unknown)
-    texts_and_flags = ("network_fee", "membership_fee", "sharing_key", "shared_only")
-    numbers = ("vat_percent", "member_power_max_kw", "billing_wait_hours")
+    texts_and_flags = (
+        "network_fee",
+        "membership_fee",
+        "sharing_key",
+        "shared_only",
+        "compare_offers",
+    )
+    numbers = ("vat_percent", "billing_wait_hours")
     operator = next((entry.node for entry in requested if entry.role == "operator"), "operator")
     shift_price = parse_amount(
         rules["flexibility"], "--flexibility", scenario.currency, per_kwh=True
@@ -508,12 +518,25 @@ def _services(
         "currency": scenario.currency,
         "billing_period": rules["billing_period"] or "month",
         "separate_directions": True,
+        "member_power_max_kw": rules["member_power_max_kw"]
+        or _largest_power_kw(scenario, customers),
         "hosted_members": list(dict.fromkeys(rules["hosted"])) or ([] if requested else customers),
         **{key: rules[key] for key in texts_and_flags if rules[key]},
         **{key: rules[key] for key in numbers if rules[key] is not None},
         **({"share_grid_energy": False} if rules["no_grid_energy_sharing"] else {}),
         **(flexibility if rules["flexibility"] else {}),
     }
+
+
+def _largest_power_kw(scenario: Scenario, customers: Collection[str]) -> float:
+    """Return the power of the largest connection, as a backtest assumes it."""
+    from veilgrid.backtesting.faults import CONNECTION_KW_MIN, connection_kw
+    from veilgrid.control.model import build_site_model
+
+    base_mva, sites = scenario.network.base_mva, scenario.day().sites
+    models = (build_site_model(s, scenario.devices, base_mva) for s in sites if s.name in customers)
+    powers_kw = [connection_kw(model, 1e3 * base_mva) for model in models]
+    return math.ceil(min(max(powers_kw, default=CONNECTION_KW_MIN), POWER_LIMIT_KW))
 
 
 def _price_warnings(scenario: Scenario, services: dict[str, Any]) -> list[Finding]:
@@ -616,11 +639,13 @@ def _show(folder: Path, spec: scaffold.DeploymentSpec, processes: list[ProcessEn
             f"{roles['party']}, one failed party stops the day"
         )
     if spec.services:
-        if "member_power_max_kw" not in spec.services:
-            click.echo(
-                "members' readings and offers are bounded only by 1000 kW; set "
-                "member_power_max_kw (--max-power) to the power of the largest connection"
-            )
+        power_kw = spec.services["member_power_max_kw"]
+        click.echo(
+            f"each member's readings and offers are bounded by {power_kw:g} kW; "
+            "--max-power must not be below the largest connection"
+        )
+        if "compare_offers" not in spec.services:
+            click.echo("false offers within that bound are found only with --compare-offers")
     elif spec.inputs_text:
         click.echo("live control and billing are off; --community-price turns them on")
     if spec.ledger == "cometbft":

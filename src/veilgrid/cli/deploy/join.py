@@ -15,14 +15,23 @@ from pathlib import Path
 import click
 import msgspec
 
-from veilgrid.cli.deploy.charter import progress_text
-from veilgrid.deploy.enrolment import install_bundle, make_request, party_keys
+from veilgrid.cli.deploy.charter import change_text, progress_text
+from veilgrid.deploy.enrolment import bundled_change, install_bundle, make_request, party_keys
+from veilgrid.deploy.log.folder import log_id
 from veilgrid.deploy.member_data import unchanged_folder_notices
-from veilgrid.deploy.members.admission import decode_admission, install_admission
-from veilgrid.deploy.members.descriptions import trust_notice
-from veilgrid.deploy.members.host import Host, Outcome
+from veilgrid.deploy.members.admission import Admission, decode_admission
+from veilgrid.deploy.members.descriptions import (
+    RISKS,
+    community_id,
+    describe_process,
+    printable,
+    risky_rules,
+    trust_notice,
+)
+from veilgrid.deploy.members.edited_rules import approve_bundled
+from veilgrid.deploy.members.host import Host
 from veilgrid.deploy.members.invitations import decode_invitation
-from veilgrid.deploy.members.join import join_with_invitation
+from veilgrid.deploy.members.join import Joined, join_with_admission, join_with_invitation
 from veilgrid.deploy.mqtt import parse_broker
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import (
@@ -43,12 +52,6 @@ _BILLING_KEYS = (
     *("sharing_key", "shared_only", "separate_directions", "billing_period"),
     *("member_power_max_kw", "hosted_members"),
 )
-_BILLING_RISKS = {
-    "hosted_members": "With invented readings of a hosted member, the operator can probe your "
-    "readings. Check that each listed bus is a real member.",
-    "members.csv": "A row that holds for only a short time can reveal single readings. Read the "
-    "rows of all members.",
-}
 
 
 @click.command()
@@ -133,16 +136,20 @@ def join(
     trusted, rules = dict[str, str](), dict[str, object]()
     with contextlib.suppress(VeilgridError):  # A bundle may replace a damaged membership file.
         trusted, rules = party_keys(folder), _billing_rules(folder)
-    outcome = None
+    admission = _read_admission(bundle) if bundle else None
     if invitation is not None:
         if bundle or roles or buses or name:
             advice = "leave out BUNDLE, --role, --bus and --name"
             raise InputError([Finding("--invitation", "sets the name and the buses", advice)])
-        entries, outcome = join_with_invitation(folder, decode_invitation(invitation))
+        joined = join_with_invitation(folder, decode_invitation(invitation))
     elif bundle is not None:
         if roles or buses:
             raise InputError([Finding("--role, --bus", "are for the request", "leave them out")])
-        entries = _install(folder, bundle, accepts_weaker_privacy=accepts_weaker_privacy)
+        joined = (
+            join_with_admission(folder, admission)
+            if admission
+            else Joined(_install(folder, bundle, accepts_weaker_privacy=accepts_weaker_privacy))
+        )
     else:
         if starts or mqtt:
             option, advice = "--up" if starts else "--mqtt", "first send the request"
@@ -155,18 +162,17 @@ def join(
             click.echo(f"wrote {path}: send it to the operator (`init --request` or `member add`)")
             click.echo(f"private keys stay in {folder / 'keys'}; give them to nobody")
         return 0
+    entries = joined.entries
     sites = [entry.node for entry in entries if entry.role == "site"]
     _show_parties(folder, trusted)
     _warn_of_billing_changes(rules, _billing_rules(folder))
-    if sites and read_deployment(folder / DEPLOYMENT_FILE).daily_inputs_port:
-        state = Host.open(folder).state()
-        if notice := trust_notice(state, state.today):
-            click.echo(notice, err=True)
+    if read_deployment(folder / DEPLOYMENT_FILE).daily_inputs_port:
+        _show_community(Host.open(folder), is_founder=not (admission or invitation))
     if mqtt:
         files = {"password_file": mqtt_password_file, "authority": mqtt_authority}
         _connect_devices(folder, sites, mqtt, mqtt_user, files)
     write_services(folder, [entry.node for entry in entries], folder.absolute())
-    _report(folder, entries, outcome, as_json=as_json)
+    _report(folder, joined, as_json=as_json)
     if not starts:
         return 0
     from veilgrid.deploy.node.supervise import run_host
@@ -174,18 +180,30 @@ def join(
     return run_host(folder, (), lambda text: click.echo(text, err=True))
 
 
+def _read_admission(bundle: Path) -> Admission | None:
+    """Return the bundle of a host that joins later than the founders, or else None."""
+    try:
+        return decode_admission(bundle.read_bytes())
+    except OSError:  # The reader of founders' bundles reports this.
+        return None
+
+
 def _install(folder: Path, bundle: Path, *, accepts_weaker_privacy: bool) -> list[ProcessEntry]:
-    """Install the bundle of a founder, or that of a host that joins later."""
-    admission = None
-    with contextlib.suppress(OSError):  # The reader of founders' bundles reports this.
-        admission = decode_admission(bundle.read_bytes())
-    if admission is not None:
-        return install_admission(folder, admission)
+    """Install the bundle of a founder."""
     has_log = any(folder.glob(f"state/*/{LOG_BASE.pattern}")) and Host.open(folder).best_informed()
     entries = install_bundle(
         folder, bundle, has_log=bool(has_log), accepts_weaker_privacy=accepts_weaker_privacy
     )
-    if has_log:
+    if not has_log:
+        return entries
+    host, change = Host.open(folder), bundled_change(bundle)
+    if outcome := approve_bundled(
+        host, change, str(bundle), accepts_weaker_privacy=accepts_weaker_privacy
+    ):
+        undo = f"`veilgrid charter withdraw {folder} ID` takes that back while it is pending"
+        click.echo(f"you have approved the bundle's change; {undo}", err=True)
+        click.echo(change_text(host, outcome), err=True)
+    else:
         advice = "rules and members come from the community's log (`veilgrid charter show DIR`)"
         click.echo(f"only the certificates were installed; {advice}", err=True)
     return entries
@@ -223,6 +241,26 @@ def _show_parties(folder: Path, before: dict[str, str]) -> None:
         click.echo(f"  {node}  {key[:32]}{'  (new)' if is_changed else ''}", err=True)
 
 
+def _show_community(host: Host, *, is_founder: bool) -> None:
+    """Print what a newcomer has to check, and what a founding party approves by starting."""
+    state, roles = host.state(), {process.me.role for process in host.processes}
+    rules = state.charters[-1].charter.deployment
+    lines = [f"warning: this community has set {line}" for line in risky_rules(rules)]
+    if "site" in roles and (notice := trust_notice(state, state.today)):
+        lines.append(notice)
+    if not is_founder:
+        lines.append(
+            f"The community's ID is {community_id(log_id(host.main))}. A made-up community can "
+            "list the real keys, so also compare this ID with what `veilgrid key show DIR` prints "
+            "for a party that the operator does not run."
+        )
+    elif "party" in roles and not state.founded_day and state.members:
+        lines.append("Starting your party confirms these members, so check that each is real:")
+        lines += [f"  {describe_process(member.entry())}" for member in state.members.values()]
+    for line in lines:
+        click.echo(printable(line), err=True)
+
+
 def _billing_rules(folder: Path) -> dict[str, object]:
     """Return the keys and tables from which a host derives its bills; empty before it joins."""
     if not (folder / DEPLOYMENT_FILE).is_file():
@@ -237,13 +275,12 @@ def _billing_rules(folder: Path) -> dict[str, object]:
 def _warn_of_billing_changes(before: dict[str, object], after: dict[str, object]) -> None:
     if changed := [name for name, value in before.items() if value != after[name]]:
         warning = f"warning: this bundle has changed the billing rules: {', '.join(changed)}"
-        risks = [f"  {name}: {risk}" for name, risk in _BILLING_RISKS.items() if name in changed]
+        risks = [f"  {name}: {risk}" for name, risk in RISKS.items() if name in changed]
         click.echo("\n".join([warning, *risks]), err=True)
 
 
-def _report(
-    folder: Path, entries: list[ProcessEntry], outcome: Outcome | None, *, as_json: bool
-) -> None:
+def _report(folder: Path, joined: Joined, *, as_json: bool) -> None:
+    entries, outcome, description = joined
     for notice in unchanged_folder_notices(folder):
         click.echo(notice, err=True)
     if as_json:
@@ -258,6 +295,7 @@ def _report(
         names = ", ".join(entry.node for entry in entries)
         click.echo(f"{folder} runs {names}; `veilgrid up {folder}` starts them")
         if outcome and outcome.status != "approved":
+            click.echo("\n  ".join(["check what has been proposed for you:", *description]))
             click.echo(f"your membership is not confirmed yet: {progress_text(outcome)}")
         if outcome and outcome.approvals_missing:
             click.echo("give that command yourself to a party that the operator does not run")

@@ -14,9 +14,13 @@ from pathlib import Path
 import click
 
 from veilgrid.attest.evidence import NONCE_LENGTH_MIN, binding, encode
+from veilgrid.cli.deploy.charter import pack_bundles
 from veilgrid.deploy import scaffold
-from veilgrid.deploy.enrolment import approved_requests, write_bundles
 from veilgrid.deploy.keys import KeyFolder, KeyState, RotationStep
+from veilgrid.deploy.log.folder import export, install, log_id
+from veilgrid.deploy.log.records import is_run_by_operator
+from veilgrid.deploy.members.descriptions import community_id
+from veilgrid.deploy.members.host import Host, community_host
 from veilgrid.deploy.settings import ROLES, ProcessEntry, Role, read_settings
 from veilgrid.errors import Finding, InputError
 from veilgrid.pki import VALID_DAYS, check_name, write_public
@@ -62,8 +66,14 @@ def new(
     _check_days(valid_days)
     check_name("node", node)
     entry = ProcessEntry(node=node, role=role, verify_key="", host=host, port=port, buses=buses)
+    informed = host_before.best_informed() if (host_before := community_host(folder)) else None
+    if informed and role != "party" and not (role == "site" and is_run_by_operator(node)):
+        advice = "name a site process site-NUMBER, or use `veilgrid member invite`"
+        raise InputError([Finding(node, "cannot be added to the community's log", advice)])
     added = scaffold.add(folder, entry, valid_days)
     config = folder / "nodes" / f"{node}.toml"
+    if informed:
+        install(read_settings(config), export(informed[0]))
     if as_json:
         summary = {
             "node": node,
@@ -74,7 +84,10 @@ def new(
         click.echo(json.dumps(summary))
     else:
         click.echo(f"{role} {node} has the public signing key {added.verify_key}")
-        click.echo(f"wrote {config}; copy deployment.toml to everybody again")
+        step = f"`veilgrid charter propose {folder}` proposes it to the parties"
+        click.echo(
+            f"wrote {config}; {step if informed else 'copy deployment.toml to everybody again'}"
+        )
     return 0
 
 
@@ -101,20 +114,21 @@ def rotate(
 
     Organisations that hold their own keys get only new certificates. Their bundles, the files
     of certificates and settings that they install with `veilgrid join`, are packed
-    again, with the present deployment.toml, so this also distributes a change of that file.
+    again, with the present deployment.toml, so this also distributes a change of that file. A
+    community with one join approval gets it as a proposal, which a party approves by installing.
     """
     _check_days(valid_days)
     if signature and not nodes:
         advice = "a new signing key is a new identity: do it for one process at a time"
         raise InputError([Finding("NODE", "is missing for --signature", advice)])
-    keys = KeyFolder.open(folder)
+    keys = KeyFolder.open(folder, _processes(community_host(folder)))
     rotated = (keys.rotate_signing_keys if signature else keys.rotate)(nodes, valid_days)
-    bundles = write_bundles(folder) if approved_requests(folder) else []
+    bundles = pack_bundles(folder)
     if as_json:
         click.echo(json.dumps({"rotated": rotated, "signature": signature}))
     else:
         remote = [node for node in rotated if node in keys.remote_processes()]
-        if local := [node for node in rotated if node not in remote]:
+        if local := [node for node in rotated if (keys.keys / f"{node}.seed").exists()]:
             click.echo(f"new keys and certificates for {', '.join(local)} in {keys.keys}")
         if remote:
             click.echo(f"new certificates for {', '.join(remote)}, which keep their own keys")
@@ -146,8 +160,7 @@ def authority(
     """Replace the certificate authority of the deployment in DIR while its processes run."""
     keys = KeyFolder.open(folder)
     changed = keys.replace_authority(step)
-    if approved_requests(folder):
-        write_bundles(folder)
+    pack_bundles(folder)
     next_step = {"introduce": "switch", "switch": "retire", "retire": None}[step]
     if as_json:
         click.echo(json.dumps({"step": step, "changed": changed, "next": next_step}))
@@ -172,14 +185,18 @@ def show(
 
     Only the files of this host's processes are checked. For the others, it lists the public key.
     """
-    states = KeyFolder(folder).states(time.time(), nodes, skips_other_hosts=True)
+    host = community_host(folder)
+    keys = KeyFolder(folder, processes=_processes(host))
+    states = keys.states(time.time(), nodes, skips_other_hosts=True)
+    identifier = community_id(log_id(host.main)) if host else ""
     has_problem = any(state.problems for state in states)
     if as_json:
-        click.echo(
-            json.dumps({"sound": not has_problem, "keys": [asdict(state) for state in states]})
-        )
+        summary = {"sound": not has_problem, "keys": [asdict(state) for state in states]}
+        click.echo(json.dumps(summary | {"community_id": identifier}))
     else:
         _show_states(states)
+        if identifier:
+            click.echo(f"community ID: {identifier}")
     return 1 if has_problem else 0
 
 
@@ -257,6 +274,18 @@ def parse_hex_option(option: str, text: str, length_min: int = NONCE_LENGTH_MIN)
         problem = f"expected {2 * length_min} hexadecimal digits or more"
         raise InputError([Finding(option, problem)])
     return content
+
+
+def _processes(host: Host | None) -> list[ProcessEntry]:
+    """Return the processes of a community's next plan, and those of this host."""
+    if host is None:
+        return []
+    state = host.expected_state()
+    entries = {entry.node: entry for entry in state.deployment_on(state.next_open_day).process}
+    for own in (process.me for process in host.processes):
+        if own.node not in entries or entries[own.node].verify_key != own.verify_key:
+            entries[own.node] = own
+    return list(entries.values())
 
 
 def _check_days(valid_days: float) -> None:

@@ -1,7 +1,7 @@
 """Set up the folder of a host that joins a running community, from a copy of its log [deploy 6].
 
-The newcomer verifies that copy and derives every file from it. So the sender chooses neither the
-parties, nor the rules, nor where the newcomer's data go.
+The newcomer verifies that copy against the log's ID and derives every file from it. The sender
+names that ID and could have made up the whole log, so the newcomer compares the ID with a party's.
 """
 
 import hashlib
@@ -11,10 +11,11 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from veilgrid.deploy.daily.messages import toml_text
-from veilgrid.deploy.deployment_file import METER_FILES_FOLDER
-from veilgrid.deploy.enrolment import HOST_SEED_FILE
+from veilgrid.deploy.deployment_file import METER_FILES_FOLDER, validate_deployment
+from veilgrid.deploy.enrolment import HOST_SEED_FILE, REQUEST_SUFFIX, read_request
 from veilgrid.deploy.folder_files import PORT_MAX, STATUS_PORT_OFFSET, node_text
 from veilgrid.deploy.log import folder as log_folder
 from veilgrid.deploy.log.changes import enact
@@ -31,6 +32,7 @@ from veilgrid.deploy.log.records import (
 from veilgrid.deploy.log.view import LogState
 from veilgrid.deploy.maintenance import renew_certificate
 from veilgrid.deploy.member_data import SITES_FOLDER, write_template
+from veilgrid.deploy.members.edits import mark_unedited
 from veilgrid.deploy.members.host import Host, provisional_state
 from veilgrid.deploy.next_day import (
     PUBLIC_PARAMETERS_FILE,
@@ -51,7 +53,7 @@ from veilgrid.deploy.settings import (
 from veilgrid.deploy.state import LOG_OUTBOX
 from veilgrid.errors import SetupError
 from veilgrid.files import PRIVATE_FOLDER, make_folder
-from veilgrid.pki import write_private, write_public
+from veilgrid.pki import is_valid_name, write_private, write_public
 from veilgrid.runtime.audit_log import load_signer
 from veilgrid.secret import SystemRandomness
 from veilgrid.signature import KEY_LENGTH
@@ -133,7 +135,8 @@ def install_admission(folder: Path, admission: Admission) -> list[ProcessEntry]:
     if admission.change and isinstance(changed := enact(state, admission.change, ()), LogState):
         state = changed
     day, own = _own_entries(folder, state)
-    if not (folder / DEPLOYMENT_FILE).exists():
+    if is_new := not (folder / DEPLOYMENT_FILE).exists():
+        _check_requested(folder, own)
         _write_files(folder, state, day, own, admission.status_port)
     elif not _lists(read_deployment(folder / DEPLOYMENT_FILE), own):
         raise SetupError(f"{folder} takes part in a deployment already; choose another folder")
@@ -144,7 +147,10 @@ def install_admission(folder: Path, admission: Admission) -> list[ProcessEntry]:
                 log_folder.install(settings, admission.log)
         elif log_folder.log_id(settings) != admission.log_id:
             raise SetupError(f"{folder} belongs to another community; choose another folder")
-        settings.state.delete(LOG_OUTBOX, digest(Leave()).hex())  # It may have left before.
+        if is_new:
+            mark_unedited(settings)
+        if isinstance(admission.change, Join):  # It may have left before.
+            settings.state.delete(LOG_OUTBOX, digest(Leave()).hex())
         renew_certificate(settings, time.time())
     return own
 
@@ -183,12 +189,31 @@ def _own_entries(folder: Path, state: LogState) -> tuple[str, list[ProcessEntry]
     )
 
 
+def _check_requested(folder: Path, own: list[ProcessEntry]) -> None:
+    """Reject a request that was altered on its way, or granted only in part."""
+    granted = {entry.verify_key for entry in own}
+    for request in map(read_request, folder.glob(f"*{REQUEST_SUFFIX}")):
+        entries = request.entries()
+        if not any(entry.verify_key in granted for entry in entries):
+            continue
+        # The log keeps no address of a site process, which only dials out.
+        wanted = [replace(e, host="127.0.0.1") if e.role == "site" else e for e in entries]
+        if not set(wanted) <= set(own) or request.host_key not in ("", *granted):
+            raise SetupError(
+                f"the bundle differs from the request in {folder} in a key, an address or a bus; "
+                "nothing was installed, and nobody should approve that change"
+            )
+
+
 def _write_files(
     folder: Path, state: LogState, day: str, own: list[ProcessEntry], status_port: int
 ) -> None:
     """Write ``deployment.toml`` last, since it marks the folder as complete."""
     files, prefix = state.charter_on(day).files, f"{PUBLIC_SCENARIO_FOLDER}/"
     public = {name.removeprefix(prefix): files[name] for name in files if name.startswith(prefix)}
+    if unsafe := [name for name in public if not is_valid_name(name)]:
+        raise SetupError(f"the charter names the file {unsafe[0][:80]!r}; nothing was installed")
+    validate_deployment(state.deployment_on(day), "the charter")
     (folder / "nodes").mkdir(exist_ok=True)
     for name in (PUBLIC_PARAMETERS_FILE, MEMBERS_FILE, SHARES_FILE):
         if name in files:
@@ -214,7 +239,7 @@ def _write_files(
         )
         if not (path := folder / "nodes" / f"{node}.toml").exists():
             write_public(path, node_text(file).encode())
-    deployment = msgspec.structs.replace(
+    deployment = replace(
         state.deployment_on(day),
         public_parameters_file=PUBLIC_PARAMETERS_FILE,
         public_parameters_sha256=hashlib.sha256(files.get(PUBLIC_PARAMETERS_FILE, b"")).hexdigest(),

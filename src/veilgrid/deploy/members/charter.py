@@ -25,7 +25,7 @@ from veilgrid.deploy.members.edits import KEY_PREFIX, PROCESS_PREFIX, edited_ite
 from veilgrid.deploy.members.host import Host, Outcome
 from veilgrid.deploy.members.membership import write_admission
 from veilgrid.deploy.members.network import public_scenario, with_connection
-from veilgrid.deploy.members.rules import LOCAL_KEYS, check_rules, with_values
+from veilgrid.deploy.members.rules import LOCAL_KEYS, check_charter, with_values
 from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, PUBLIC_SCENARIO_FOLDER
 from veilgrid.deploy.settings import (
     DAILY_INPUTS_PORT_OFFSET,
@@ -48,7 +48,7 @@ def founded_state(host: Host) -> LogState:
 
 def propose_charter(host: Host, state: LogState, charter: Charter, start_day: str = "") -> Outcome:
     """Propose a successor of the latest charter; it starts no earlier than the notice allows."""
-    return host.propose(_checked_change(state, charter, start_day))
+    return host.propose(checked_change(state, charter, start_day))
 
 
 def with_rules(charter: Charter, values: Mapping[str, str]) -> Charter:
@@ -86,7 +86,15 @@ def with_edits(host: Host, state: LogState) -> Charter:
     if not edited:
         advice = "`veilgrid charter set` changes a rule without editing a file"
         raise InputError([Finding(str(host.folder), "has no edits to propose", advice)])
-    if processes := [item for item in edited if item.startswith(PROCESS_PREFIX)]:
+    known = {entry.node for item in state.charters for entry in item.charter.deployment.process}
+    added = {  # These come from `veilgrid key new`.
+        PROCESS_PREFIX + entry.node: entry
+        for entry in host.main.deployment.process
+        if PROCESS_PREFIX + entry.node in edited
+        and entry.node not in known
+        and (entry.role == "party" or is_run_by_operator(entry.node))
+    }
+    if processes := [i for i in edited if i.startswith(PROCESS_PREFIX) and i not in added]:
         advice = "undo it, and use `veilgrid member`, `charter move` or `charter replace`"
         raise InputError(
             Finding(item, "cannot be changed by an edit", advice) for item in processes
@@ -97,7 +105,8 @@ def with_edits(host: Host, state: LogState) -> Charter:
     files = {name: data for name, data in charter.files.items() if name not in edited}
     files |= {name: data for name, data in own_files.items() if name in edited}
     rules["register_sha256"] = hashlib.sha256(files.get(PUBLIC_PARAMETERS_FILE, b"")).hexdigest()
-    deployment = msgspec.convert(rules | {"process": charter.deployment.process}, DeploymentFile)
+    entries = (*charter.deployment.process, *added.values())
+    deployment = msgspec.convert(rules | {"process": entries}, DeploymentFile)
     return _with_network_buses(Charter.of(deployment, charter.buses, files), charter)
 
 
@@ -148,7 +157,7 @@ def propose_successor(
     if deployment.attested:
         advice = "turn it off first with `veilgrid charter set DIR attested=false`"
         raise InputError([Finding(where, "cannot provide attestation evidence", advice)])
-    change = _checked_change(state, Charter.of(deployment, charter.buses, charter.files), start_day)
+    change = checked_change(state, Charter.of(deployment, charter.buses, charter.files), start_day)
     outcome = host.propose(change)
     return outcome, write_admission(host, request, make_admission(host, change))
 
@@ -168,13 +177,10 @@ def _with_network_buses(charter: Charter, before: Charter) -> Charter:
     return replace(charter, buses=buses)
 
 
-def _checked_change(state: LogState, charter: Charter, start_day: str) -> ChangeCharter:
+def checked_change(state: LogState, charter: Charter, start_day: str) -> ChangeCharter:
+    """Return the change to a successor of the latest charter, or raise an `InputError`."""
     latest = state.charters[-1].charter
     if charter == latest:
         raise InputError([Finding("the change", "is in the latest charter already")])
-    public = public_scenario(charter)
-    check_rules(charter.deployment, charter.files, public.horizon)
-    customers = {str(bus.name) for bus in public.network.buses if bus.kind == "customer"}
-    if unknown := [bus for bus in charter.deployment.hosted_members if bus not in customers]:
-        raise InputError(Finding(f"hosted member {bus}", "is no customer's bus") for bus in unknown)
+    check_charter(charter)
     return ChangeCharter(charter, digest(latest), start_day)

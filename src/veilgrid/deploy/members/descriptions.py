@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from veilgrid.deploy.deployment_file import DeploymentFile, ProcessEntry
+from veilgrid.deploy.enrolment import SAFER_WHEN_HIGHER
 from veilgrid.deploy.log.changes import enact
 from veilgrid.deploy.log.records import (
     Change,
@@ -24,11 +25,12 @@ from veilgrid.deploy.log.records import (
     ReplaceKey,
 )
 from veilgrid.deploy.log.view import LogState
+from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE
 
 _HEX_DIGITS: Final = 32
-_RISKS: Final = {
-    "hosted_members": "with invented readings of a hosted member, the operator can probe the "
-    "readings of others; check that each listed bus is a real member",
+RISKS: Final = {
+    "hosted_members": "with invented readings of a hosted member, the operator can probe your "
+    "readings; check that each listed bus is a real member",
     "partial_meter_files": "the operator can probe the readings of members outside the files",
     "compare_offers": "the operator can ask one question a day about each member's demand; "
     "approve it only if the operator gets all members' readings from the grid operator anyway",
@@ -36,10 +38,6 @@ _RISKS: Final = {
     "members.csv": "a row that holds for only a short time can reveal single readings",
     "attested": "without attestation, nobody checks which program the others run",
 }
-_SAFER_WHEN_HIGHER: Final = (
-    *("degree", "min_group_size", "signal_noise_kw", "signal_period_s"),
-    *("join_approvals", "notice_days"),
-)
 
 
 class Description(msgspec.Struct, frozen=True, kw_only=True):
@@ -69,6 +67,11 @@ def fingerprint(verify_key: str) -> str:
     return verify_key[:_HEX_DIGITS]
 
 
+def community_id(log_id: bytes) -> str:
+    """Return the ID that people compare. It covers the founders' keys, and so the whole log."""
+    return log_id.hex()[:_HEX_DIGITS]
+
+
 def change_id(key: bytes) -> str:
     """Return the ID of a change, which is too long for a proposer to find two with the same."""
     return key.hex()[:_HEX_DIGITS]
@@ -85,7 +88,7 @@ def pending_changes(state: LogState) -> list[Description]:
     descriptions = []
     for key, proposal in state.proposals.items():
         count, needed = state.approvals(proposal)
-        kind, title, details = _describe(state, proposal.change)
+        kind, title, details = describe_change(state, proposal.change)
         result, start = enact(state, proposal.change, ()), ""
         if isinstance(result, Rejection):
             details.append(f"warning: it is no longer possible: {result}")
@@ -142,14 +145,26 @@ def differences(old: Charter, new: Charter) -> Iterator[str]:
         yield from lines
 
 
-def _differences_by_subject(old: Charter, new: Charter) -> Iterator[tuple[str, list[str]]]:
-    old_rules, new_rules = rules_of(old.deployment), rules_of(new.deployment)
-    for key, value in new_rules.items():
+def risky_rules(deployment: DeploymentFile) -> list[str]:
+    """Return a line for each rule that protects the members less than its default does."""
+    default = DeploymentFile(format=deployment.format, name="", process=())
+    changes = _changed_rules(default, msgspec.structs.replace(deployment, attested=False))
+    return [printable(f"{line}; {risk}") for line, risk in changes if risk]
+
+
+def _changed_rules(old: DeploymentFile, new: DeploymentFile) -> Iterator[tuple[str, str]]:
+    """Yield the description of each changed rule, and its risk or an empty text."""
+    old_rules = rules_of(old)
+    for key, value in rules_of(new).items():
         if value != (before := old_rules[key]):
-            line = f"{key}: {_json(before)} -> {_json(value)}"
-            is_lowered = key in _SAFER_WHEN_HIGHER and (value or 0) < (before or 0)
-            risk = "a lower value protects the members less" if is_lowered else _RISKS.get(key)
-            yield line, [line, *([f"warning: {risk}"] if risk else [])]
+            is_lowered = key in ("degree", *SAFER_WHEN_HIGHER) and (value or 0) < (before or 0)
+            risk = "a lower value protects the members less" if is_lowered else RISKS.get(key, "")
+            yield f"{key}: {_json(before)} -> {_json(value)}", risk
+
+
+def _differences_by_subject(old: Charter, new: Charter) -> Iterator[tuple[str, list[str]]]:
+    for line, risk in _changed_rules(old.deployment, new.deployment):
+        yield line, [line, *([f"warning: {risk}"] if risk else [])]
     old_entries, new_entries = old.deployment.process, new.deployment.process
     if old_entries != new_entries:
         lines = [
@@ -160,6 +175,11 @@ def _differences_by_subject(old: Charter, new: Charter) -> Iterator[tuple[str, l
         lines += [
             f"added: {describe_process(entry)}" for entry in new_entries if entry not in old_entries
         ]
+        if new.operator != old.operator and (organisation := new.operator.organisation):
+            lines.append(f"warning: the operator's approvals count as those of {organisation}")
+        if any(entry not in old.parties for entry in new.parties):
+            risk = "whoever runs two parties can read everything; ask the newcomer for its key"
+            lines.append(f"warning: {risk}")
         yield "parties or operator", lines or ["the order of the processes changes"]
     if old.buses != new.buses:
         lines = [f"removed: bus {bus}" for bus in old.buses if bus not in new.buses]
@@ -167,17 +187,20 @@ def _differences_by_subject(old: Charter, new: Charter) -> Iterator[tuple[str, l
         yield "buses", lines or ["the order of the buses changes"]
     for name in sorted(old.files.keys() | new.files.keys()):
         if old.files.get(name) != new.files.get(name):
-            risks = [f"warning: {_RISKS[name]}"] if name in _RISKS else []
+            risks = [f"warning: {RISKS[name]}"] if name in RISKS else []
             yield name, [*_file_differences(name, old.files.get(name), new.files.get(name)), *risks]
 
 
 def _file_differences(name: str, old: bytes | None, new: bytes | None) -> list[str]:
-    try:
-        before, after = ((content or b"").decode().splitlines() for content in (old, new))
-    except UnicodeDecodeError:
-        return [f"{name} is {'removed' if new is None else 'replaced; it is not UTF-8 text'}"]
-    edits = list(difflib.unified_diff(before, after, n=0, lineterm=""))[2:]
     verb = "is added" if old is None else "is removed" if new is None else "changes"
+    if name == PUBLIC_PARAMETERS_FILE:
+        return [f"{name} {verb}; it is binary, and sets the scale of the costs in a plan"]
+    # Only a line feed ends a line, so that no other byte can change without being shown.
+    before, after = (
+        content.decode(errors="surrogateescape").split("\n") if content else []
+        for content in (old, new)
+    )
+    edits = list(difflib.unified_diff(before, after, n=0, lineterm=""))[2:]
     return [f"{name} {verb}:", *(f"  {line}" for line in edits if not line.startswith("@@"))]
 
 
@@ -185,7 +208,8 @@ def _charter_title(old: Charter, new: Charter) -> str:
     return "; ".join(subject for subject, _ in _differences_by_subject(old, new)) or "no change"
 
 
-def _describe(state: LogState, change: Change) -> tuple[str, str, list[str]]:
+def describe_change(state: LogState, change: Change) -> tuple[str, str, list[str]]:
+    """Return a change's kind, title and details; the texts have not been made `printable`."""
     match change:
         case Join():
             largest_kw = state.charters[-1].charter.deployment.member_power_max_kw

@@ -59,6 +59,11 @@ def is_unchanged(settings: Settings) -> bool:
     return _own_items(settings) == settings.state.load(UNEDITED_FILES, dict[str, str])
 
 
+def mark_unedited(settings: Settings) -> None:
+    """Record files that have just been installed, perhaps from a charter that is still pending."""
+    settings.state.save(UNEDITED_FILES, _own_items(settings))
+
+
 def edited_items(settings: Settings, state: LogState) -> list[str]:
     """Return the items that have been edited, added or deleted on a host without any effect."""
     own = _own_items(settings)
@@ -66,9 +71,9 @@ def edited_items(settings: Settings, state: LogState) -> list[str]:
     latest, stored = history[-1], settings.state.load(UNEDITED_FILES, dict[str, str])
     if (unedited := stored) is None:  # The files were installed under one of the charters.
         unedited = max(history, key=lambda items: sum(own.get(k) == v for k, v in items.items()))
-        known = {pair for items in history for pair in items.items()} | _former_entries(state)
+        # The founding has compared the processes, and allows an outdated list of members.
         unedited = {k: v for k, v in unedited.items() if not k.startswith(PROCESS_PREFIX)}
-        unedited |= {k: v for k, v in own.items() if (k, v) in known}
+        unedited |= {k: v for k, v in own.items() if k.startswith(PROCESS_PREFIX)}
     edited = [
         name
         for name in sorted(own.keys() | unedited.keys())
@@ -104,19 +109,6 @@ def _charter_items(state: LogState, index: int, settings: Settings) -> dict[str,
     is_operator = settings.me.role == "operator"
     files = {name: data for name, data in charter.files.items() if is_operator or name in shared}
     return _items(charter.deployment, entries, files)
-
-
-def _former_entries(state: LogState) -> set[tuple[str, str]]:
-    """Return the items of all keys and addresses that processes have had or are about to get."""
-    entries = [*state.candidates().values()]
-    for member in state.members.values():
-        entries += [member.entry(at) for at in (-1, *(at for at, _ in member.new_keys))]
-    for item in state.charters:
-        entries += item.charter.deployment.process
-        for entry in item.charter.deployment.process:
-            moves = [move for _, move in state.moves if move.node == entry.node]
-            entries += [msgspec.structs.replace(entry, host=m.host, port=m.port) for m in moves]
-    return {_entry_item(entry) for entry in entries}
 
 
 def _items(

@@ -19,6 +19,7 @@ from veilgrid.deploy.log.folder import read_state
 from veilgrid.deploy.log.records import (
     Approve,
     Change,
+    ChangeCharter,
     Charter,
     Entry,
     Found,
@@ -33,9 +34,10 @@ from veilgrid.deploy.log.records import (
 from veilgrid.deploy.log.view import Enacted, LogState, Membership
 from veilgrid.deploy.members.descriptions import change_id
 from veilgrid.deploy.members.edits import installed_files
+from veilgrid.deploy.members.rules import check_charter
 from veilgrid.deploy.node.supervise import local_node_files
 from veilgrid.deploy.settings import Settings, read_settings
-from veilgrid.errors import Finding, InputError
+from veilgrid.errors import Finding, InputError, VeilgridError
 
 _POLL_S: Final = 0.25
 _POLLS_MAX: Final = 40
@@ -134,6 +136,8 @@ class Host:
     def approve(self, identifier: str) -> Outcome:
         """Approve the pending change with this ID."""
         key = self.pending_key(identifier)
+        if isinstance(change := self.state().proposals[key].change, ChangeCharter):
+            check_charter(change.charter)
         return self._vote(Approve(key), key)
 
     def withdraw(self, identifier: str) -> Outcome:
@@ -188,6 +192,15 @@ class Host:
     def _vote(self, operation: Propose | Approve, key: bytes) -> Outcome:
         is_recorded = self.execute(operation, self.approvers())
         return outcome_of(self.expected_state(), key, is_recorded=is_recorded)
+
+
+def community_host(folder: Path) -> Host | None:
+    """Return the host of a folder if it has daily inputs and its files and log can be read."""
+    try:
+        (host := Host.open(folder)).state()
+    except VeilgridError:
+        return None
+    return host
 
 
 def outcome_of(state: LogState, key: bytes, *, is_recorded: bool) -> Outcome:

@@ -7,10 +7,17 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from veilgrid.deploy.enrolment import REQUEST_SUFFIX, make_request, read_request
-from veilgrid.deploy.log.records import Join, Leave, ReplaceKey, digest
-from veilgrid.deploy.log.view import LogState
+from veilgrid.deploy.log.changes import enact
+from veilgrid.deploy.log.records import Join, Leave, Rejection, ReplaceKey, digest
+from veilgrid.deploy.log.view import LogState, Proposal
 from veilgrid.deploy.members.admission import Admission, decode_admission, install_admission
-from veilgrid.deploy.members.descriptions import change_id, trust_notice
+from veilgrid.deploy.members.descriptions import (
+    change_id,
+    community_id,
+    describe_change,
+    printable,
+    trust_notice,
+)
 from veilgrid.deploy.members.host import Host, Outcome, outcome_of
 from veilgrid.deploy.members.invitations import MemberInvitation
 from veilgrid.deploy.members.port import Request, call_operator, sign
@@ -24,6 +31,7 @@ class Preview(NamedTuple):
     """The community to which an invitation leads, according to its verified log."""
 
     community: str
+    community_id: str
     name: str
     buses: tuple[str, ...]
     parties: tuple[ProcessEntry, ...]
@@ -33,10 +41,11 @@ class Preview(NamedTuple):
 
 
 class Joined(NamedTuple):
-    """The new member's process, and the progress of its admission."""
+    """The new processes, the progress of their admission, and the change as approvers see it."""
 
     entries: list[ProcessEntry]
-    outcome: Outcome
+    outcome: Outcome | None = None
+    description: tuple[str, ...] = ()
 
 
 def preview_invitation(invitation: MemberInvitation) -> Preview:
@@ -44,10 +53,11 @@ def preview_invitation(invitation: MemberInvitation) -> Preview:
 
     It raises the same errors as :func:`join_with_invitation`.
     """
-    state = _request(invitation, "preview", b"").verify()
+    state = (admission := _request(invitation, "preview", b"")).verify()
     charter = state.charter_on(state.next_open_day)
     return Preview(
         community=charter.deployment.name,
+        community_id=community_id(admission.log_id),
         name=invitation.name,
         buses=invitation.buses,
         parties=charter.parties,
@@ -82,13 +92,24 @@ def join_with_invitation(folder: Path, invitation: MemberInvitation) -> Joined:
         or (isinstance(change, Join) and change.buses != entry.buses)
     ):
         raise SetupError("the operator has proposed another key or bus; nothing was installed")
-    entries, state, key = install_admission(folder, admission), admission.verify(), digest(change)
-    member = state.members.get(entry.node)
-    is_member = member is not None and not member.end_day
-    if key in state.proposals or (is_member and state.processes()[entry.node] in entries):
-        return Joined(entries, outcome_of(state, key, is_recorded=True))
-    needed = state.charter_on(state.today).deployment.join_approvals
-    return Joined(entries, Outcome(change_id(key), "queued", needed - 1))
+    return join_with_admission(folder, admission)
+
+
+def join_with_admission(folder: Path, admission: Admission) -> Joined:
+    """Install an admission; see :func:`install_admission`."""
+    entries, state = install_admission(folder, admission), admission.verify()
+    if (change := admission.change) is None:
+        return Joined(entries)
+    key = digest(change)
+    if key not in state.proposals and isinstance(enact(state, change, ()), Rejection):
+        return Joined(entries, Outcome(change_id(key), "approved"))  # The log has the entries.
+    if key in state.proposals:
+        outcome = outcome_of(state, key, is_recorded=True)
+    else:
+        needed = state.approvals(Proposal(change, "", "", ()))[1]
+        outcome = Outcome(change_id(key), "queued", needed - 1)
+    _, title, details = describe_change(state, change)
+    return Joined(entries, outcome, tuple(map(printable, (title, *details))))
 
 
 def leave_community(host: Host, settings: Settings) -> bool:
@@ -119,7 +140,7 @@ def leave_community(host: Host, settings: Settings) -> bool:
         advice = f"your notice is sent when `veilgrid up {host.folder}` reaches the parties"
         raise Unreachable(f"{error}; {advice}") from None
     if response.error:
-        raise InputError([Finding(settings.node, f"cannot leave: {response.error}")])
+        raise InputError([Finding(settings.node, f"cannot leave: {printable(response.error)}")])
     return deployment.join_approvals == 1
 
 
@@ -136,9 +157,9 @@ def _request(
         advice = "run the same command again when the operator's processes are running"
         raise Unreachable(f"{error}; {advice}") from None
     if response.is_temporary:
-        raise Unreachable(f"{response.error}; run the same command again later")
+        raise Unreachable(f"{printable(response.error)}; run the same command again later")
     if response.error:
-        raise InputError([Finding("--invitation", f"was rejected: {response.error}")])
+        raise InputError([Finding("--invitation", f"was rejected: {printable(response.error)}")])
     if (admission := decode_admission(response.result)) is None:
         raise SetupError("the operator's response is malformed; use the same version of veilgrid")
     return msgspec.structs.replace(admission, log_id=invitation.log_id or admission.log_id)

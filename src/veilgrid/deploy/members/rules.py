@@ -6,7 +6,11 @@ from typing import Any, Final, TypeVar, get_args, get_origin
 import msgspec
 
 from veilgrid.billing.inputs.members import read_contracts, read_shares
-from veilgrid.deploy.deployment_file import DeploymentFile, validate_deployment
+from veilgrid.config import load
+from veilgrid.deploy.daily.sources import InputsFile
+from veilgrid.deploy.deployment_file import INPUTS_FILE, DeploymentFile, validate_deployment
+from veilgrid.deploy.log.records import Charter
+from veilgrid.deploy.members.network import public_scenario
 from veilgrid.deploy.service.billing.contracts import MEMBERS_FILE, SHARES_FILE
 from veilgrid.deploy.service.billing.rules import billing_rules
 from veilgrid.errors import Finding, InputError
@@ -35,7 +39,9 @@ def with_values(record: T, texts: Mapping[str, str], prefix: str = "") -> T:
     for key, text in texts.items():
         head, _, rest = key.partition(".")
         if (field := fields.get(head)) is None or (rest and _table_type(field.type) is None):
-            advice = suggest_name(head, fields) or "`veilgrid charter show` lists the rules"
+            choice = f"choose from {', '.join(fields)}"
+            listing = choice if prefix else "`veilgrid charter show` lists the rules"
+            advice = suggest_name(head, fields) or listing
             findings.append(Finding(prefix + key, "is not a rule", advice))
         elif rest:
             tables.setdefault(head, {})[rest] = text
@@ -59,6 +65,16 @@ def _table_type(annotation: Any) -> Any:
     """Return the record type of a field that holds a table, or None for any other field."""
     options = (annotation, *(get_args(annotation) if get_origin(annotation) is not tuple else ()))
     return next((option for option in options if hasattr(option, "__struct_fields__")), None)
+
+
+def check_charter(charter: Charter) -> None:
+    """Reject a charter that the log would accept, but under which nobody could plan or bill."""
+    public = public_scenario(charter)
+    check_rules(charter.deployment, charter.files, public.horizon)
+    load(charter.files.get(INPUTS_FILE, b"").decode(errors="replace"), InputsFile, INPUTS_FILE)
+    customers = {str(bus.name) for bus in public.network.buses if bus.kind == "customer"}
+    if unknown := [bus for bus in charter.deployment.hosted_members if bus not in customers]:
+        raise InputError(Finding(f"hosted member {bus}", "is no customer's bus") for bus in unknown)
 
 
 def check_rules(deployment: DeploymentFile, tables: Mapping[str, bytes], horizon: Horizon) -> None:

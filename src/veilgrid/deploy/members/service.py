@@ -10,6 +10,7 @@ import msgspec
 
 from veilgrid.deploy.log.folder import read_state, settings_on
 from veilgrid.deploy.log.records import Remove
+from veilgrid.deploy.members.edited_rules import propose_installed
 from veilgrid.deploy.members.edits import edit_warning, edited_items, is_unchanged
 from veilgrid.deploy.members.host import Host
 from veilgrid.deploy.members.invitations import load_issued
@@ -20,7 +21,7 @@ from veilgrid.errors import Finding, InputError, Unreachable, VeilgridError
 from veilgrid.signature import verify
 
 _CHECK_PERIOD_S: Final = 60.0
-_LEAVE_AGE_MAX_S: Final = 3600.0
+_REQUEST_AGE_MAX_S: Final = 3600.0
 
 
 @contextlib.contextmanager
@@ -37,6 +38,8 @@ def serve_changes(settings: Settings, warn: Callable[[str], object]) -> Iterator
     stopped = threading.Event()
 
     def watch() -> None:
+        with contextlib.suppress(VeilgridError):  # The warning below names the edits.
+            propose_installed(Host(settings.deployment_path.parent, (settings,)))
         while not stopped.is_set():
             warn(check_edits(settings))
             stopped.wait(_CHECK_PERIOD_S)
@@ -90,6 +93,9 @@ class JoiningDesk:
     def _handle(self, signed: Signed) -> bytes:
         request = msgspec.msgpack.decode(signed.content, type=Request)
 
+        if not abs(request.time_s - time.time()) < _REQUEST_AGE_MAX_S:
+            raise InputError([Finding("the request", "is too old", "check your clock")])
+
         def check_signature(key: str, problem: str) -> None:
             if not verify(bytes.fromhex(key), REQUEST_DOMAIN, signed.content, signed.signature):
                 raise InputError([Finding("the request", problem)])
@@ -97,8 +103,6 @@ class JoiningDesk:
         if request.kind == "leave":
             member = self._host.expected_state().members.get(request.name)
             check_signature(member.entry().verify_key if member else "", "is not from a member")
-            if not abs(request.time_s - time.time()) < _LEAVE_AGE_MAX_S:
-                raise InputError([Finding("the request", "is too old", "check your clock")])
             if member and not member.end_day:
                 self._host.propose(Remove(request.name))
             return b""
