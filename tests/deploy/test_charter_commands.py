@@ -13,7 +13,7 @@ from tests.support.free_ports import free_ports
 from veilgrid.control.flexibility.settings import FlexibilitySettings
 from veilgrid.deploy.daily.prices import day_terms
 from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.log.records import ChangeCharter, Charter, digest
+from veilgrid.deploy.log.records import ChangeCharter, Charter, Move, digest
 from veilgrid.deploy.members.charter import with_new_bus
 from veilgrid.deploy.members.descriptions import differences
 from veilgrid.deploy.members.host import Host
@@ -111,6 +111,7 @@ def test_an_invalid_change_is_not_proposed(community: ChangingCommunity) -> None
         ("add-house", "home-7", "nowhere", "r_ohm=1"): "does not exist",
         ("move", "anna-site", "localhost"): "neither a party nor the operator",
         ("replace", "party-1", community.home / "anna" / "anna.request"): "not for one party",
+        ("move", "party-1", "localhost:1", "--port", 2): "neither a host name",
         ("propose",): "no edits",
     }.items():
         with pytest.raises(InputError, match=message):
@@ -146,6 +147,9 @@ def test_an_edited_file_is_reported_until_it_is_approved_or_undone(
 
 def test_a_new_house_and_a_flat_get_members(community: ChangingCommunity) -> None:
     line = ("r_ohm=0.01", "x_ohm=0.004")
+    shown = veilgrid("charter", "add-house", community.dso, "home-7", "home-6", *line)
+    assert "added: bus home-7, with a line of 0.01 + j0.004 ohm from home-6" in shown
+    assert len(shown.splitlines()) < 15
     for command in (("add-house", "home-7", "home-6", *line), ("add-flat", "flat-1a", "home-1")):
         community.approve(
             community.call("charter", command[0], "dso", *command[1:]), "coop", "third"
@@ -210,6 +214,9 @@ def test_a_party_moves_without_notice(community: ChangingCommunity) -> None:
     entry = community.state("anna").processes()["fourth-party"]
     assert (entry.host, entry.port) == ("localhost", 4003)
     assert edits(community, "anna") == ""
+    for address, expected in (("127.0.0.1:4013", ("127.0.0.1", 4013)), ("::1", ("::1", 4003))):
+        community.call("charter", "move", "coop", "fourth-party", address)
+        assert [*community.state().proposals.values()][-1].change == Move("fourth-party", *expected)
 
 
 def test_a_member_that_has_lost_its_disk_gets_a_new_key(community: ChangingCommunity) -> None:

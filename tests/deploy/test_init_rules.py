@@ -90,6 +90,17 @@ def test_the_default_power_leaves_room_for_the_largest_customer(run_init, tmp_pa
     assert 0 <= run_init("--community-price", "mean")[0].member_power_max_kw - needed_kw <= 1
 
 
+def test_the_zone_applies_to_the_days_too(run_init, tmp_path):
+    _, warnings = run_init("--zone", "America/Phoenix")
+    assert "Europe/Berlin" in warnings[0]
+    street = open_scenario(tmp_path / "street")
+    for name in ("public", "sites/site-1"):
+        moved = open_scenario(tmp_path / "dso" / name)
+        assert moved.horizon.time_zone == "America/Phoenix"
+        assert moved.horizon.start.endswith("T00:00:00-07:00")
+        assert moved.buy == pytest.approx(street.buy)
+
+
 @pytest.mark.parametrize(
     ("price", "fee", "losers"),
     [("mean", "40 ct/kWh", "the community loses"), ("1 ct/kWh", "", "members who supply")],

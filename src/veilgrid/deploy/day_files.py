@@ -30,6 +30,7 @@ from veilgrid.deploy.daily.calendar import (
 from veilgrid.deploy.daily.messages import OperatorInputs
 from veilgrid.deploy.daily.rules import announced_rules
 from veilgrid.deploy.gate_closure import PlanningRun, day_before
+from veilgrid.deploy.log.records import is_run_by_operator
 from veilgrid.deploy.member_data import (
     HISTORY_FOLDER,
     foreign_data_warnings,
@@ -192,10 +193,12 @@ def read_day(
     )
     if diagnostics.errors:
         raise InputError(diagnostics.errors)
+    # The operator keeps its data of a bus for the time after the member there has left.
+    holds_vacant_buses = inputs is not None and is_run_by_operator(settings.me.node)
     warnings = (
         *typical.remarks,
         *scenario.remarks,
-        *foreign_data_warnings(scenario),
+        *(() if holds_vacant_buses else foreign_data_warnings(scenario)),
         *(unread_folder_warnings(data_folder) if is_private else ()),
         *diagnostics.warnings,
         *_unused_state_warnings(scenario, states),

@@ -10,6 +10,7 @@ community's log (:mod:`veilgrid.deploy.members.admission`).
 """
 
 import io
+import ipaddress
 import lzma
 import re
 import zipfile
@@ -118,6 +119,16 @@ class SigningRequest(msgspec.Struct, frozen=True, kw_only=True):
         ]
 
 
+def check_host(host: str, where: str, advice: str) -> None:
+    """Reject an address that is neither a host name nor an IP address, such as one with a port."""
+    try:
+        if not re.fullmatch(r"[A-Za-z0-9._-]*", host):
+            ipaddress.ip_address(host)
+    except ValueError:
+        problem = f"{host[:80]!r} is neither a host name nor an IP address"
+        raise InputError([Finding(where, problem, advice)]) from None
+
+
 def make_request(
     folder: Path,
     organisation: str,
@@ -146,6 +157,7 @@ def make_request(
         The folder already belongs to a deployment, or no process is requested.
     """
     check_name("organisation", organisation)
+    check_host(host, "--host", "give a port with --base-port")
     findings = []
     if (folder / DEPLOYMENT_FILE).exists():
         advice = "choose another folder"

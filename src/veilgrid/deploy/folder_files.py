@@ -147,7 +147,7 @@ Scenario: {scenario}.
 - `nodes/NODE.toml` holds the settings of one process and belongs on its host.
 - `keys/` holds keys and certificates. Each host gets only the files of its own processes, `NODE.*`,
   and `software.root` if `deployment.toml` says `attested = true`.
-- `authority/` signs and renews certificates. It belongs on the operator's host only.
+- `authority/` signs the first certificates. It belongs on the operator's host only.
 - `attestation.toml` is the policy against which the evidence of other processes is checked.
 - `state/` holds encrypted journals and audit logs. The processes create it when they start.
 {_PRIVATE_DATA_NOTE if has_private_data else _SHARED_DATA_NOTE}
@@ -159,8 +159,8 @@ Scenario: {scenario}.
    `veilgrid join DIR FILE`.
 3. In a deployment that plans every day, `veilgrid member invite . BUS` invites a member. Otherwise,
    `veilgrid init . --next-day --scenario SCENARIO` writes the next day.
-4. `veilgrid key show .` checks every key and certificate. Certificates renew themselves while
-   `authority/ca.key` is here, and `veilgrid key rotate .` generates new keys.
+4. `veilgrid key show .` checks every key and certificate. Certificates renew themselves, and
+   `veilgrid key rotate .` generates new keys.
 
 The certificate authority here is meant for development and small deployments: whoever has its key
 can issue a certificate for any name. Attestation by software, if the policy accepts it, is
@@ -175,6 +175,6 @@ _PRIVATE_DATA_NOTE: Final = """\
 - `register.day` holds the public parameters: the network, the tariff, and the kinds and power range
   of the devices at each bus. Copy it to every host.
 - `sites/NODE/` is a scenario folder with the devices, forecasts, costs and loads of one process's
-  sites. **It goes to that host and nowhere else: remove the copy here.** Its owner may change every
-  number in it before gate closure.
+  sites. **If NODE runs on another host, it goes only there: remove the copy here.** Its owner may
+  change every number in it before gate closure.
 """

@@ -21,7 +21,13 @@ from veilgrid.attest.policy import POLICY_HEADER, development_policy
 from veilgrid.attest.software import SoftwareProvider
 from veilgrid.deploy.attestation import DEVELOPMENT_SUFFIX
 from veilgrid.deploy.deployment_file import METER_FILES_FOLDER
-from veilgrid.deploy.enrolment import REQUESTS_FOLDER, SigningRequest, read_request, write_bundles
+from veilgrid.deploy.enrolment import (
+    REQUESTS_FOLDER,
+    SigningRequest,
+    check_host,
+    read_request,
+    write_bundles,
+)
 from veilgrid.deploy.folder_files import (
     PORT_MAX,
     STATUS_PORT_OFFSET,
@@ -147,6 +153,7 @@ def create(folder: Path, spec: DeploymentSpec) -> list[ProcessEntry]:
         The folder exists and is not empty, or cannot be written.
     """
     requests = [read_request(path) for path in spec.requests]
+    check_host(spec.host, "--host", "give a port with --base-port")
     _check(spec, requests)
     return create_folder(
         folder,

@@ -16,7 +16,7 @@ import msgspec
 from veilgrid.deploy.daily.sources import OPERATOR_SOURCE
 from veilgrid.deploy.enrolment import approved_requests, read_request, write_bundles
 from veilgrid.deploy.log.folder import log_id
-from veilgrid.deploy.log.records import Charter
+from veilgrid.deploy.log.records import LOCAL_KEYS, Charter
 from veilgrid.deploy.members import charter as changes
 from veilgrid.deploy.members.descriptions import (
     Description,
@@ -32,7 +32,6 @@ from veilgrid.deploy.members.edited_rules import edited_change
 from veilgrid.deploy.members.edits import edit_warning, edited_items
 from veilgrid.deploy.members.host import Host, Outcome, community_host
 from veilgrid.deploy.members.network import FLAT_LINE
-from veilgrid.deploy.members.rules import LOCAL_KEYS
 from veilgrid.deploy.settings import INPUTS_FILE
 from veilgrid.errors import Finding, InputError
 
@@ -197,10 +196,11 @@ def add_flat(folder: Path, bus: str, house: str, start_day: str, as_json: bool) 
 @SEED
 @JSON
 def move(folder: Path, node: str, address: str, port: int | None, as_json: bool) -> int:
-    """Propose a new ADDRESS for NODE, a party or the operator. It needs no notice."""
+    """Propose the ADDRESS HOST or HOST:PORT for NODE, a party or the operator, without notice."""
     host = Host.open(folder)
     outcome = changes.propose_move(host, node, address, port)
-    click.echo(f"after the approval, restart {node} at its new address", err=True)
+    if host.state().processes()[node].role == "operator":
+        click.echo(f"after the approval, restart {node} at its new address", err=True)
     return _report(host, outcome, as_json)
 
 
@@ -286,7 +286,9 @@ def change_text(host: Host, outcome: Outcome) -> str:
 def progress_text(outcome: Outcome) -> str:
     """Return the state of a change, with the next step."""
     command = f"`veilgrid charter approve DIR {outcome.id}`"
-    missing = f"{outcome.approvals_missing} more approval(s); a party gives one with {command}"
+    missing = (
+        f"{outcome.approvals_missing} more approval(s); another organisation's party runs {command}"
+    )
     if outcome.status == "queued":
         text = "it is queued, and takes its course when the community's processes run"
         return f"{text}; it will need {missing}" if outcome.approvals_missing else text

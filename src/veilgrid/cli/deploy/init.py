@@ -19,6 +19,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, get_args
+from zoneinfo import ZoneInfo, available_timezones
 
 import click
 from click.core import ParameterSource
@@ -33,7 +34,12 @@ from veilgrid.deploy.enrolment import BUNDLE_SUFFIX, BUNDLES_FOLDER, read_reques
 from veilgrid.deploy.folder_files import FIXED_TARIFF, inputs_text
 from veilgrid.deploy.keys import KeyFolder
 from veilgrid.deploy.member_data import SITES_FOLDER, unchanged_folder_notices
-from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, NextDay, write_next_day
+from veilgrid.deploy.next_day import (
+    PUBLIC_PARAMETERS_FILE,
+    PUBLIC_SCENARIO_FOLDER,
+    NextDay,
+    write_next_day,
+)
 from veilgrid.deploy.node.supervise import local_node_files
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import (
@@ -127,7 +133,9 @@ _MASKED_WARNING = (
     default="",
     help="Plan every day; bids for the next day close at this local time, e.g. 12:00.",
 )
-@click.option("--zone", default="UTC", help="Time zone, e.g. Europe/Berlin. Default: UTC.")
+@click.option(
+    "--zone", default="UTC", help="Time zone of the community, e.g. Europe/Berlin. Default: UTC."
+)
 @click.option(
     "--replan",
     "replans",
@@ -318,6 +326,8 @@ def init(
         advice = "name a file elsewhere with --software-root"
         raise InputError([Finding("--seal", problem, advice)])
     loaded = open_scenario(scenario)
+    is_daily = bool(closes) and uses_mpc(scheme)
+    loaded = _in_zone(loaded, zone, "zone" in _given_options(context)) if is_daily else loaded
     warnings = print_warnings(loaded.remarks)
     buses = tuple(str(site.name) for site in loaded.day().sites)
     vacant_count = len(set(buses) - {bus for entry in requested for bus in entry.buses})
@@ -335,7 +345,7 @@ def init(
         counts[role] = max(
             counts[role] - len([entry for entry in requested if entry.role == role]), 0
         )
-    has_daily_inputs = bool(closes and uses_mpc(scheme) and counts["operator"])
+    has_daily_inputs = is_daily and bool(counts["operator"])
     _reject_unused_options(context, has_daily_inputs=has_daily_inputs)
     services = _services(context, loaded, community_price, rules, requested)
     warnings += print_warnings(_price_warnings(loaded, services))
@@ -413,6 +423,9 @@ def _next_day(
         raise InputError(findings)
     before = KeyFolder.open(folder).deployment()
     loaded = open_scenario(scenario)
+    public = folder / PUBLIC_SCENARIO_FOLDER
+    if public.is_dir() and open_scenario(public).horizon.time_zone == before.zone:
+        loaded = _in_zone(loaded, before.zone, is_chosen=True)
     warnings = print_warnings(loaded.remarks)
     is_sealed = uses_mpc(before.scheme)  # This is the scheme, not the encryption of keys.
     is_daily = bool(prices or before.daily_inputs_port)
@@ -449,6 +462,21 @@ def _next_day(
     if not after.gate_closure_time:
         click.echo("then restart the processes")
     return 0
+
+
+def _in_zone(scenario: Scenario, zone: str, is_chosen: bool) -> Scenario:
+    """Return a scenario with its clock times in the zone of ``--zone``, if that was chosen."""
+    horizon = scenario.horizon
+    if horizon.time_zone in ("", zone) or zone not in available_timezones():
+        return scenario
+    if not is_chosen:
+        problem = f"--closes is in UTC, but the scenario's days are in {horizon.time_zone}"
+        click.echo(f"warning: {problem}; give --zone {horizon.time_zone}", err=True)
+        return scenario
+    start = horizon.local_time(0).replace(tzinfo=ZoneInfo(zone)).isoformat()
+    problem = f"is {horizon.time_zone}, but its clock times are taken as those of --zone {zone}"
+    remarks = (*scenario.remarks, Finding("the scenario's time_zone", problem))
+    return replace(scenario, horizon=replace(horizon, start=start, time_zone=zone), remarks=remarks)
 
 
 def _given_options(context: click.Context) -> dict[str, str]:
@@ -628,7 +656,7 @@ def _summary(
 def _show(folder: Path, spec: scaffold.DeploymentSpec, processes: list[ProcessEntry]) -> None:
     roles = Counter(entry.role for entry in processes)
     counts = ", ".join(f"{count} {role}" for role, count in roles.items())
-    click.echo(f"{len(processes)} processes ({counts}) for {len(spec.buses)} sites")
+    click.echo(f"{len(processes)} processes ({counts}) for {len(spec.buses)} buses")
     click.echo(f"certificates are valid for {spec.valid_days:g} days")
     if spec.is_software_accepted:
         click.echo("attestation: software is accepted; it is not hardware and proves nothing")
@@ -648,6 +676,11 @@ def _show(folder: Path, spec: scaffold.DeploymentSpec, processes: list[ProcessEn
             click.echo("false offers within that bound are found only with --compare-offers")
     elif spec.inputs_text:
         click.echo("live control and billing are off; --community-price turns them on")
+    if spec.inputs_text and spec.requests and spec.counts["site"]:
+        click.echo(
+            f"plans include the scenario's loads and devices at buses without a member; "
+            f"remove those that are not real from {folder / SITES_FOLDER / 'site-1'}"
+        )
     if spec.ledger == "cometbft":
         click.echo(
             f"each validator starts a CometBFT, which listens {COMETBFT_PORT_OFFSET} above its port"

@@ -159,7 +159,8 @@ def join(
         if as_json:
             click.echo(json.dumps({"request": str(path)}))
         else:
-            click.echo(f"wrote {path}: send it to the operator (`init --request` or `member add`)")
+            later = "`charter replace` or `charter add-party`" if roles else "`member add`"
+            click.echo(f"wrote {path}: send it to the operator (`init --request`, later {later})")
             click.echo(f"private keys stay in {folder / 'keys'}; give them to nobody")
         return 0
     entries = joined.entries

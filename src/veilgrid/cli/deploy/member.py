@@ -54,7 +54,7 @@ _POWER = click.option(
 
 @click.group()
 def member() -> None:
-    """Change the members of a running deployment, from the next planning run on."""
+    """Change the members of a running deployment, from the next unplanned day on."""
 
 
 @member.command()
@@ -160,7 +160,7 @@ def leave(folder: Path, as_json: bool) -> int:
                 err=True,
             )
     nodes = [settings.me.node for settings in sites]
-    text = f"{', '.join(nodes)} is no longer a member from the next planning run on"
+    text = f"{', '.join(nodes)} is no longer a member from the next unplanned day on"
     click.echo(json.dumps({"removed": nodes}) if as_json else text)
     return 0
 
@@ -276,7 +276,9 @@ def _print_invitations(
         click.echo(json.dumps({"invitations": tokens}))
         return 0
     click.echo(
-        f"Send each member its command privately; it works for {valid_days:g} days.", err=True
+        f"Send each member its line privately; it works for {valid_days:g} days. A household "
+        "pastes it into the page of `veilgrid home my-home`, or runs it as a command.",
+        err=True,
     )
     for name, token in tokens.items():
         click.echo(f"veilgrid join {name} --invitation {token} --up")
@@ -287,4 +289,4 @@ def _report(effect: str, outcome: Outcome) -> None:
     condition = (
         "" if outcome.status == "approved" else f" once this is approved: {progress_text(outcome)}"
     )
-    click.echo(f"{effect} from the next planning run on{condition}")
+    click.echo(f"{effect} from the next unplanned day on{condition}")

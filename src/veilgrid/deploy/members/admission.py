@@ -40,6 +40,7 @@ from veilgrid.deploy.next_day import (
     write_public_scenario,
 )
 from veilgrid.deploy.service.billing.contracts import MEMBERS_FILE, SHARES_FILE
+from veilgrid.deploy.service.founding import founding_record
 from veilgrid.deploy.settings import (
     DEPLOYMENT_FILE,
     FORMAT,
@@ -105,7 +106,7 @@ def make_admission(
     admission = Admission(
         log_id=log_folder.log_id(host.main),
         log=log_folder.export(informed[0]) if informed else b"",
-        founding=None if informed else host.founding(),
+        founding=None if informed else founding_record(host.main),
         change=change,
         status_port=status_port,
     )

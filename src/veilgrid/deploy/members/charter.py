@@ -1,6 +1,7 @@
 """Build and propose the ordinary changes of a community's charter [deploy 6]."""
 
 import hashlib
+import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
@@ -9,8 +10,9 @@ from msgspec.structs import replace
 
 from veilgrid.config import load
 from veilgrid.deploy.daily.sources import QUANTITIES, InputsFile, charter_inputs
-from veilgrid.deploy.enrolment import SigningRequest
+from veilgrid.deploy.enrolment import SigningRequest, check_host
 from veilgrid.deploy.log.records import (
+    LOCAL_KEYS,
     ChangeCharter,
     Charter,
     Move,
@@ -21,12 +23,13 @@ from veilgrid.deploy.log.records import (
 from veilgrid.deploy.log.view import LogState
 from veilgrid.deploy.members.admission import make_admission
 from veilgrid.deploy.members.descriptions import rules_of
-from veilgrid.deploy.members.edits import KEY_PREFIX, PROCESS_PREFIX, edited_items, installed_files
+from veilgrid.deploy.members.edits import KEY_PREFIX, PROCESS_PREFIX, edited_items
 from veilgrid.deploy.members.host import Host, Outcome
 from veilgrid.deploy.members.membership import write_admission
 from veilgrid.deploy.members.network import public_scenario, with_connection
-from veilgrid.deploy.members.rules import LOCAL_KEYS, check_charter, with_values
+from veilgrid.deploy.members.rules import check_charter, with_values
 from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, PUBLIC_SCENARIO_FOLDER
+from veilgrid.deploy.service.founding import installed_files
 from veilgrid.deploy.settings import (
     DAILY_INPUTS_PORT_OFFSET,
     INPUTS_FILE,
@@ -118,10 +121,13 @@ def with_new_bus(charter: Charter, bus: str, parent: str, line: Mapping[str, str
 
 
 def propose_move(host: Host, node: str, address: str, port: int | None) -> Outcome:
-    """Propose a new address of a party or of the operator; None keeps its port."""
+    """Propose a new address, which may end in a port; without any, a process keeps its port."""
+    if port is None and (parts := re.fullmatch(r"(?:\[(.+)\]|([^:]+)):([0-9]{1,5})", address)):
+        address, port = parts[1] or parts[2], int(parts[3])
+    check_host(address, "ADDRESS", "write HOST or HOST:PORT, and give the port only once")
     state = founded_state(host)
     entry = _server(state.deployment_on(state.today).process, node)
-    return host.propose(Move(node, address, port or entry.port or 0))
+    return host.propose(Move(node, address, (entry.port or 0) if port is None else port))
 
 
 def propose_successor(

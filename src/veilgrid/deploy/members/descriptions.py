@@ -25,7 +25,9 @@ from veilgrid.deploy.log.records import (
     ReplaceKey,
 )
 from veilgrid.deploy.log.view import LogState
-from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE
+from veilgrid.deploy.members.network import public_scenario
+from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, PUBLIC_SCENARIO_FOLDER
+from veilgrid.errors import VeilgridError
 
 _HEX_DIGITS: Final = 32
 RISKS: Final = {
@@ -183,7 +185,9 @@ def _differences_by_subject(old: Charter, new: Charter) -> Iterator[tuple[str, l
         yield "parties or operator", lines or ["the order of the processes changes"]
     if old.buses != new.buses:
         lines = [f"removed: bus {bus}" for bus in old.buses if bus not in new.buses]
-        lines += [f"added: bus {bus}" for bus in new.buses if bus not in old.buses]
+        lines += [
+            f"added: bus {bus}{_feeder(new, bus)}" for bus in new.buses if bus not in old.buses
+        ]
         yield "buses", lines or ["the order of the buses changes"]
     for name in sorted(old.files.keys() | new.files.keys()):
         if old.files.get(name) != new.files.get(name):
@@ -200,8 +204,34 @@ def _file_differences(name: str, old: bytes | None, new: bytes | None) -> list[s
         content.decode(errors="surrogateescape").split("\n") if content else []
         for content in (old, new)
     )
+    if before and after and name.endswith(".csv"):
+        is_load = name.startswith(f"{PUBLIC_SCENARIO_FOLDER}/load_")
+        if is_load and _nonzero_columns(before) == _nonzero_columns(after):
+            return [f"{name} changes only in columns that hold nothing but 0"]
+        verb += f" (columns: {after[0]})" if before[0] == after[0] else ""
     edits = list(difflib.unified_diff(before, after, n=0, lineterm=""))[2:]
     return [f"{name} {verb}:", *(f"  {line}" for line in edits if not line.startswith("@@"))]
+
+
+def _nonzero_columns(lines: list[str]) -> list[tuple[str, ...]]:
+    """Return a table's length and its columns that are not all zero; of a ragged one, its lines."""
+    rows = [line.split(",") for line in lines if line]
+    if len({len(row) for row in rows}) != 1:
+        return [tuple(lines)]
+    return [(str(len(rows)),), *(c for c in zip(*rows, strict=True) if set(c[1:]) != {"0"})]
+
+
+def _feeder(charter: Charter, bus: str) -> str:
+    """Describe the line that feeds a bus in ohms, which the charter's table holds per unit."""
+    try:
+        network = public_scenario(charter).network
+    except VeilgridError:
+        return ", but the network is invalid"
+    kv = next((item.nominal_kv for item in network.buses if item.name == bus), 0) or network.base_kv
+    for line in (branch for branch in network.branches if branch.child == bus):
+        r, x = (pu * kv**2 / network.base_mva for pu in (line.resistance_pu, line.reactance_pu))
+        return f", with a line of {r:.4g} + j{x:.4g} ohm from {line.parent}"
+    return ""
 
 
 def _charter_title(old: Charter, new: Charter) -> str:

@@ -11,47 +11,22 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.deploy.daily.sources import charter_inputs, read_inputs_file
-from veilgrid.deploy.log.records import is_run_by_operator
+from veilgrid.deploy.log.records import LOCAL_KEYS, is_run_by_operator
 from veilgrid.deploy.log.view import LogState
 from veilgrid.deploy.members.descriptions import rules_of
-from veilgrid.deploy.members.rules import LOCAL_KEYS
-from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, PUBLIC_SCENARIO_FOLDER
+from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE
 from veilgrid.deploy.service.billing.contracts import MEMBERS_FILE, SHARES_FILE
+from veilgrid.deploy.service.founding import installed_files
 from veilgrid.deploy.settings import (
     DEPLOYMENT_FILE,
-    INPUTS_FILE,
     DeploymentFile,
     ProcessEntry,
     Settings,
 )
 from veilgrid.deploy.state import UNEDITED_FILES
-from veilgrid.errors import SetupError
-from veilgrid.scenario.folders import open_scenario
 
 KEY_PREFIX: Final = f"{DEPLOYMENT_FILE}, key "
 PROCESS_PREFIX: Final = f"{DEPLOYMENT_FILE}, process "
-
-
-def installed_files(settings: Settings) -> dict[str, bytes]:
-    """Return a host's files as a charter holds them. Only the operator has all of them.
-
-    Raises
-    ------
-    VeilgridError
-        A file cannot be read or is invalid.
-    """
-    folder = settings.deployment_path.parent
-    paths = [folder / name for name in (MEMBERS_FILE, SHARES_FILE, PUBLIC_PARAMETERS_FILE)]
-    try:
-        files = {path.name: path.read_bytes() for path in paths if path.exists()}
-    except OSError as error:
-        raise SetupError(f"{error.filename} cannot be read ({error.strerror})") from None
-    if settings.me.role == "operator":
-        public = open_scenario(folder / PUBLIC_SCENARIO_FOLDER).files()
-        files |= {f"{PUBLIC_SCENARIO_FOLDER}/{name}": data for name, data in public.items()}
-        files[INPUTS_FILE] = charter_inputs(read_inputs_file(folder / INPUTS_FILE))
-    return files
 
 
 def is_unchanged(settings: Settings) -> bool:

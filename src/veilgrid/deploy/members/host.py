@@ -20,22 +20,19 @@ from veilgrid.deploy.log.records import (
     Approve,
     Change,
     ChangeCharter,
-    Charter,
     Entry,
     Found,
-    Join,
     Operation,
     Propose,
     Rejection,
     Withdraw,
     digest,
-    is_run_by_operator,
 )
 from veilgrid.deploy.log.view import Enacted, LogState, Membership
 from veilgrid.deploy.members.descriptions import change_id
-from veilgrid.deploy.members.edits import installed_files
 from veilgrid.deploy.members.rules import check_charter
 from veilgrid.deploy.node.supervise import local_node_files
+from veilgrid.deploy.service.founding import founding_record
 from veilgrid.deploy.settings import Settings, read_settings
 from veilgrid.errors import Finding, InputError, VeilgridError
 
@@ -90,18 +87,7 @@ class Host:
     def state(self) -> LogState:
         """Return the latest verified state; before the founding, the one that the files give."""
         informed = self.best_informed()
-        return informed[1] if informed else provisional_state(self.founding())
-
-    def founding(self) -> Found:
-        """Return the charter and the members in this host's files."""
-        deployment = self.main.deployment
-        sites = [entry for entry in deployment.process if entry.role == "site"]
-        buses = tuple(bus for entry in sites for bus in entry.buses)
-        members = [entry for entry in sites if not is_run_by_operator(entry.node)]
-        return Found(
-            Charter.of(deployment, buses, installed_files(self.main)),
-            tuple(Join(entry.node, entry.verify_key, entry.buses) for entry in members),
-        )
+        return informed[1] if informed else provisional_state(founding_record(self.main))
 
     def expected_state(self) -> LogState:
         """Return the state after the operations that still wait in this host's outboxes."""

@@ -1,7 +1,7 @@
 """Parse, validate and compare a community's rules, which are the keys of ``deployment.toml``."""
 
 from collections.abc import Mapping
-from typing import Any, Final, TypeVar, get_args, get_origin
+from typing import Any, TypeVar, get_args, get_origin
 
 import msgspec
 
@@ -11,6 +11,7 @@ from veilgrid.deploy.daily.sources import InputsFile
 from veilgrid.deploy.deployment_file import INPUTS_FILE, DeploymentFile, validate_deployment
 from veilgrid.deploy.log.records import Charter
 from veilgrid.deploy.members.network import public_scenario
+from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE
 from veilgrid.deploy.service.billing.contracts import MEMBERS_FILE, SHARES_FILE
 from veilgrid.deploy.service.billing.rules import billing_rules
 from veilgrid.errors import Finding, InputError
@@ -18,8 +19,6 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.tables.reader import Diagnostics, suggest_name
 
-LOCAL_KEYS: Final = ("run", "scenario", "register", "register_sha256")
-"""The keys that describe the files of one host, and are no rules."""
 T = TypeVar("T", bound=msgspec.Struct)
 
 
@@ -69,7 +68,12 @@ def _table_type(annotation: Any) -> Any:
 
 def check_charter(charter: Charter) -> None:
     """Reject a charter that the log would accept, but under which nobody could plan or bill."""
+    from veilgrid.sealed.public_parameters_file import PublicParametersFile
+
     public = public_scenario(charter)
+    PublicParametersFile.decode(
+        charter.files.get(PUBLIC_PARAMETERS_FILE, b""), PUBLIC_PARAMETERS_FILE
+    )
     check_rules(charter.deployment, charter.files, public.horizon)
     load(charter.files.get(INPUTS_FILE, b"").decode(errors="replace"), InputsFile, INPUTS_FILE)
     customers = {str(bus.name) for bus in public.network.buses if bus.kind == "customer"}
