@@ -7,20 +7,25 @@ import shutil
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import msgspec
 import pytest
 
 from tests.support.changing_community import ChangingCommunity, create_hosts
 from tests.support.community import veilgrid
-from veilgrid.deploy.enrolment import make_request
-from veilgrid.deploy.members.host import Host
+from veilgrid.deploy.enrolment import make_request, write_bundles
+from veilgrid.deploy.log.folder import log_id
+from veilgrid.deploy.members.admission import decode_admission, install_admission
+from veilgrid.deploy.members.edited_rules import propose_installed
+from veilgrid.deploy.members.host import Host, provisional_state
 from veilgrid.deploy.members.invitations import decode_invitation, encode_invitation
 from veilgrid.deploy.members.join import preview_invitation
 from veilgrid.deploy.members.membership import invite_members
 from veilgrid.deploy.members.port import Request, call_operator, sign
 from veilgrid.deploy.members.service import check_edits
 from veilgrid.deploy.preflight import check_files
+from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import InputError, SetupError, Unreachable
 from veilgrid.runtime.audit_log import fresh_signer
 from veilgrid.scenario.folders import open_scenario
@@ -56,6 +61,8 @@ def test_the_printed_commands_make_members_who_are_in_the_next_plan(
         output = veilgrid(*command, "--mqtt", "127.0.0.1")
         assert "you trust each of coop, dso, fourth, third not to invent members" in output
         assert "not confirmed" not in output
+        # The keys of the parties are public, so only this ID tells a made-up log from theirs.
+        assert f"ID is {community.call('key', 'show', 'coop')['community_id']}." in output
     settings = [Host.open(Path(name)).main for name in ("home-2", "home-3")]
     assert [check_files(process, time.time()) for process in settings] == [[], []]
     Path("password").write_text("sesame\n")
@@ -69,6 +76,9 @@ def test_the_printed_commands_make_members_who_are_in_the_next_plan(
     assert settings[0].file.status != settings[1].file.status
     assert not list(community.dso.glob("keys/home-*"))
     assert all(json.loads(veilgrid("key", "show", n, "--json"))["sound"] for n in ("dso", "home-2"))
+    assert community.call("key", "show", "dso", "home-3-site")["keys"][0]["role"] == "site"
+    assert "home-3-site" in community.call("key", "rotate", "dso")["rotated"]
+    assert not list(community.dso.glob("keys/home-*"))
     community.start("home-2")
     for name in ("coop", "anna", "home-2"):
         assert community.members(name) == {"anna-site", "home-2-site", "home-3-site"}
@@ -150,7 +160,7 @@ def test_an_invitation_admits_one_member_once(community: ChangingCommunity) -> N
 
 def test_an_invitation_permits_nothing_beyond_its_terms(community: ChangingCommunity) -> None:
     invitation = decode_invitation(community.invite("home-2", "cleo"))
-    requests = [Request("leave", "anna-site", time.time())]
+    requests = [Request("leave", "anna-site", time.time()), Request("preview", "cleo", 0.0)]
     for organisation, roles, buses in (
         ("cleo", (), ["home-2", "home-3"]),
         ("cleo", ("party",), ["home-2"]),
@@ -196,6 +206,88 @@ def test_a_member_installs_nothing_from_another_operator_or_log(
     for length in range(0, len(token), 7):
         with pytest.raises(InputError, match="is incomplete"):
             decode_invitation(token[:length])
+
+
+def test_a_bundle_chooses_neither_a_path_nor_other_buses(installed: Path, tmp_path: Path) -> None:
+    dso, cleo = shutil.copytree(installed / "dso", tmp_path / "dso"), tmp_path / "cleo"
+    veilgrid("join", cleo, "--bus", "home-2")
+    veilgrid("member", "add", dso, cleo / "cleo.request")
+    genuine = decode_admission((dso / "bundles" / "cleo.bundle").read_bytes())
+    charter, replace = genuine.founding.charter, msgspec.structs.replace
+    with pytest.raises(SetupError, match="differs from the request"):
+        install_admission(cleo, replace(genuine, change=replace(genuine.change, buses=("home-3",))))
+    # The parties of a made-up log certify any state, so the log's own checks do not apply.
+    files = charter.files | {f"public/{tmp_path}/planted": b"text"}
+    forged = provisional_state(replace(genuine.founding, charter=replace(charter, files=files)))
+    with (
+        patch.object(type(genuine), "verify", lambda _: forged),
+        pytest.raises(SetupError, match="names the file"),
+    ):
+        install_admission(cleo, genuine)
+    assert not (tmp_path / "planted").exists()
+    assert not (cleo / "deployment.toml").exists()
+    assert "bus: home-2" in veilgrid("join", cleo, dso / "bundles" / "cleo.bundle")
+
+
+def test_a_founding_party_sees_what_it_approves(installed: Path, tmp_path: Path) -> None:
+    dso, coop = (shutil.copytree(installed / name, tmp_path / name) for name in ("dso", "coop"))
+    (coop / "deployment.toml").unlink()
+    original = (dso / "deployment.toml").read_text()
+
+    def install(old: str, new: str) -> str:
+        (dso / "deployment.toml").write_text(original.replace(old, new))
+        return veilgrid("join", coop, write_bundles(dso)[1])
+
+    with pytest.raises(SetupError, match="says that 'dso' runs third-party"):
+        install('organisation = "third"', 'organisation = "dso"')
+    with pytest.raises(SetupError, match="says that 'third' runs operator"):
+        install('organisation = "dso"', 'organisation = "third"')
+    output = install("format = 1", "format = 1\nsignal_noise_kw = 0.0")
+    assert "has set signal_noise_kw: 0.5 -> 0.0; a lower value" in output
+    assert "each is real:\n  site anna-site for home-1 with the key" in output
+
+
+def test_rules_still_change_by_an_edit_and_the_bundles(community: ChangingCommunity) -> None:
+    path = community.dso / "deployment.toml"
+
+    def install(name: str, *options: str) -> str:
+        bundle = community.dso / "bundles" / f"{name}.bundle"
+        return veilgrid("join", community.home / name, bundle, *options)
+
+    def latest_rules():
+        return community.state("anna").charters[-1].charter.deployment
+
+    path.write_text(path.read_text().replace("3 ct/kWh", "5 ct/kWh"))
+    assert "2 more approval" in veilgrid("key", "rotate", community.dso)
+    assert 'network_fee: "3 ct/kWh" -> "5 ct/kWh"' in install("coop")
+    assert "only the certificates" in install("anna")
+    assert latest_rules().network_fee == "3 ct/kWh"
+    assert "it is approved" in install("third")
+    assert "only the certificates" in install("fourth")
+    assert latest_rules().network_fee == "5 ct/kWh"
+
+    veilgrid("key", "new", community.dso, "party-2", "--role", "party", "--port", 4009)
+    veilgrid("key", "rotate", community.dso)
+    with pytest.raises(SetupError, match="weaken your privacy: the parties change"):
+        install("coop")
+    for name in ("coop", "third"):
+        install(name, "--accept-weaker-privacy")
+    assert latest_rules().process[-1].node == "party-2"
+    added = read_settings(community.dso / "nodes" / "party-2.toml")
+    assert log_id(added) == log_id(Host.open(community.home / "anna").main)
+
+
+def test_the_same_edit_on_three_parties_changes_a_rule_at_their_start(
+    community: ChangingCommunity,
+) -> None:
+    for name in ("coop", "third", "fourth"):
+        path = community.home / name / "deployment.toml"
+        original = path.read_text()
+        for line in ("signal_noise_kw = 0.0", "patience_s = 90"):
+            path.write_text(original.replace("format = 1", f"format = 1\n{line}"))
+            propose_installed(Host.open(path.parent))
+    rules = community.state("anna").charters[-1].charter.deployment
+    assert (rules.timeout_s, rules.signal_noise_kw, community.state().proposals) == (90, 0.5, {})
 
 
 def test_only_vacant_customer_connections_can_be_invited(community: ChangingCommunity) -> None:

@@ -7,6 +7,7 @@ import numpy as np
 
 from veilgrid.analytics.reputation.update import update_reputations
 from veilgrid.analytics.reputation.weights import Behaviour, Reputation
+from veilgrid.control.model import SiteModel
 from veilgrid.control.reliability import (
     REPUTATION,
     SAMPLE_COUNT_MIN,
@@ -29,8 +30,13 @@ from veilgrid.tables.reader import format_names, suggest_name
 FAULTS: Final = ("watts", "sign", "frozen", "lie")
 
 CONNECTION_KW_MIN: Final = 44.0
-"""A scenario states no connection's power. It is taken as 63 A on three phases, or as twice the
-site's highest load and ratings if that is more."""
+"""63 A on three phases."""
+
+
+def connection_kw(model: SiteModel, base_kw: float) -> float:
+    """Return the power that is assumed for a site's connection, since a scenario states none."""
+    rated = float((np.abs(model.demand_p) * model.upper).max(axis=1, initial=0.0).sum())
+    return max(CONNECTION_KW_MIN, 2.0 * base_kw * (float(np.abs(model.load_p).max()) + rated))
 
 
 def parse_faults(

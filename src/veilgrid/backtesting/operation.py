@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from veilgrid.backtesting.faults import CONNECTION_KW_MIN, Audit, FaultyMeter
+from veilgrid.backtesting.faults import Audit, FaultyMeter, connection_kw
 from veilgrid.backtesting.hardware import HARDWARE, Hardware
 from veilgrid.backtesting.household import Household
 from veilgrid.backtesting.requests import RequestOutcome
@@ -262,9 +262,7 @@ class Operation:
                     outcome.windows[span] += float(net_kw[t])
 
     def _rate_connection(self, bus: int, model: SiteModel, base_kw: float) -> None:
-        rated = float((np.abs(model.demand_p) * model.upper).max(axis=1, initial=0.0).sum())
-        needed_kw = 2.0 * base_kw * (float(np.abs(model.load_p).max()) + rated)
-        kw = max(self._connections_kw.get(bus, CONNECTION_KW_MIN), needed_kw)
+        kw = max(self._connections_kw.get(bus, 0.0), connection_kw(model, base_kw))
         self._connections_kw[bus] = self.controllers[bus].meter_check.connection_kw = kw
 
     def _collect_notices(self, date: str) -> None:
