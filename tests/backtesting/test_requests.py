@@ -6,6 +6,7 @@ import pytest
 from tests.support.recorded_days import community_tables, write_community
 from veilgrid import backtest
 from veilgrid.errors import InputError
+from veilgrid.report.backtest_page import headline
 
 HEADER = "start,end,import_max_kw,export_max_kw\n"
 
@@ -40,6 +41,8 @@ def test_requests_are_followed_from_their_start_and_credited(folder, tmp_path) -
     assert [site.shifted_kwh > 0 for site in result.sites] == [True, True, True, False]
     assert all(new.cost < old.cost for new, old in zip(result.sites[:3], usual.sites, strict=False))
     assert {"requests.csv row 3", "requests.csv row 4"} <= {w.where for w in result.warnings}
+    assert headline(result).endswith("including the payments for requests")
+    assert headline(usual).endswith("of what perfect foresight would save")
 
 
 @pytest.mark.parametrize(

@@ -278,7 +278,7 @@ class Operation:
             return
         texts = [
             f"{self._names[bus]} counted by a forecast, because its live offers disagreed with its "
-            "meter readings"
+            "meter readings (a deployment compares them only with compare_offers)"
             for bus in self._audit.forecasts
         ]
         net_kw = {bus: self.households[bus].net_kw for bus in active}

@@ -100,6 +100,8 @@ def headline(result: Backtest) -> str:
     )
     if saving < 0.0 or result.saving_share is None:
         return text
+    if result.requests:  # Perfect foresight has no such income, so a share would mislead.
+        return f"{text}, including the payments for requests"
     return f"{text}, {100 * result.saving_share:.1f} % of what perfect foresight would save"
 
 
