@@ -10,6 +10,7 @@ from veilgrid.ledger.pbft.service import Context
 from veilgrid.machine import NodeId
 from veilgrid.mpc.messages import RoundMessage, Submission
 from veilgrid.mpc.session import elimination
+from veilgrid.sealed.iteration.inputs import bus_of
 from veilgrid.sealed.keys import SITES
 from veilgrid.sealed.messages import RejoinRequest
 from veilgrid.sealed.party.attempt_log import FAILURES_MAX, Abort, AttemptRules, Finish, LogState
@@ -63,6 +64,21 @@ def test_a_party_that_never_starts_costs_one_attempt_at_most_and_nobody_bids_aga
         if sender == SITES and isinstance(message, Submission) and message.party_payloads
     }
     assert len(bids) == len(DAY.sites)
+
+
+@pytest.mark.parametrize("party_count", [3, 4])
+def test_nobody_waits_for_the_bid_of_a_site_that_is_known_to_be_absent(party_count: int) -> None:
+    cast, absent = cast_for(DAY, LIMITS, party_count=party_count), DAY.flexible[0]
+    for name in cast.group.day_config.parties:
+        cast.machines[name].absent_buses = frozenset([absent])
+
+    def lose_bid(_sender: NodeId, _to: NodeId, message: object) -> object:
+        is_lost = isinstance(message, Submission) and bus_of(message.client) == absent
+        return None if is_lost else message
+
+    ended = run_cast(cast, lose_bid)
+    assert (ended.public["status"], ended.now_ns) == ("converged", 0)
+    assert list(ended.public["excluded"]) == [str(absent)]
 
 
 def test_a_day_begins_with_the_triple_that_last_worked() -> None:

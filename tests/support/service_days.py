@@ -6,12 +6,12 @@ Four organisations run one party each. The operator's host is deleted on the sec
 go on receiving sealed plans, live signals and statements, and at the end the operator and its party
 are replaced. The clock jumps from one job to the next. The simulated households publish their
 readings through mosquitto, and follow the commands that answer them for the hour. Each member's
-statements are compared with `veilgrid.bill` on the same meters.
+statements are compared with `veilgrid.bill` on the same meters. In a run of at least ten days,
+one member changes a reading after its bill, and everybody gets the correction a week later.
 """
 
 import contextlib
 import json
-import os
 import resource
 import subprocess
 import sys
@@ -52,6 +52,7 @@ from veilgrid.deploy.next_day import set_toml_keys
 from veilgrid.deploy.node.health import query_health
 from veilgrid.deploy.settings import read_settings
 from veilgrid.forecast.rolling import slice_scenario
+from veilgrid.runtime.supervisor.fork_server import child_environment
 from veilgrid.scenario.folders import save_scenario
 
 BUSES = {
@@ -67,6 +68,7 @@ TIMEOUT_S = 400.0
 _OFFSET = 20
 COUNTED = "coop"
 """With a signal in every hour, this member is billed from its counters, and not from files."""
+CORRECTOR, _CORRECTED_DAY, _CORRECTION_DAYS = "third", 2, 7
 _BILL_HOUR, _OUTAGE_HOUR = 1, 18
 _QUARTER_S = 900
 _INTAKE_S = 5
@@ -231,7 +233,7 @@ class Street:
                 self.processes[node] = subprocess.Popen(
                     [sys.executable, "-m", "tests.support.shifted_clock", "node", config],
                     cwd=_ROOT,
-                    env=os.environ | {"CLOCK_SHIFT_FILE": str(self.clock.path)},
+                    env=child_environment() | {"CLOCK_SHIFT_FILE": str(self.clock.path)},
                     stdout=log,
                     stderr=subprocess.STDOUT,
                 )
@@ -300,7 +302,7 @@ class Street:
             if not is_alive or waited_s > TIMEOUT_S:
                 logs = "".join(self.log(node)[-1500:] for node in self.processes)
                 raise AssertionError(f"{what} has not happened; {self.setpoints}\n{logs}")
-            if time.monotonic() - repeated > 5:
+            if time.monotonic() - repeated > 2:
                 repeated = time.monotonic()
                 repeat()
             time.sleep(pause_s)
@@ -349,10 +351,21 @@ class Street:
             assert plan["left_out"].keys().isdisjoint(BUSES[name] for name in names), plan
             for device in plan["sites"][0]["devices"]:
                 assert len(device["p_mw"]) == len(self.hours(number)), plan
-        line = f"{day}: the day-ahead sums of {len(names)} site processes have arrived"
-        self.wait(lambda: all(line in self.log(f"{name}-site") for name in names), line)
-        line = f"{day}: the operating envelopes have arrived"
-        self.wait(lambda: all(line in self.log(f"{name}-site") for name in names), line)
+        for sums in (f"day-ahead sums of {len(names)} site processes", "operating envelopes"):
+            self.await_sums(f"{day}: the {sums} have arrived", names)
+
+    def await_sums(self, line: str, names: list[str]) -> None:
+        """Wait for a line in some members' logs, and skip the turns of a party that is gone.
+
+        Each set of three parties has its turn for a quarter of the patience. The last quarter is
+        left for sites that are late.
+        """
+        skips = [self.programme.patience_s / 4] * (0 if self.has_operator else 3)
+        self.wait(
+            lambda: all(line in self.log(f"{name}-site") for name in names),
+            line,
+            repeat=lambda: skips and self.let_time_pass(skips.pop()),
+        )
 
     def is_online(self, name: str) -> bool:
         return f"{name}-site" in self.processes
@@ -463,6 +476,8 @@ class Street:
         self.set_clock(max(self.clock.now(), self.time_s(number + 1, _BILL_HOUR)))
         topic = Topic("bill", str(self.day(number)), "0")
         self.await_submissions(topic, self.programme.members(number))
+        if number == _CORRECTED_DAY + _CORRECTION_DAYS:
+            self.await_submissions(Topic("bill", str(self.day(_CORRECTED_DAY)), "1"), [CORRECTOR])
 
     def await_bill(self, number: int) -> None:
         """Wait for a day's statements. Without the operator, its slot closes by the clock."""
@@ -472,8 +487,23 @@ class Street:
         self.wait(lambda: all(map(Path.exists, folders)), f"the bill of {self.day(number)}")
         billed, expected = self.billed_costs(number), self.open_costs(number)
         assert billed == expected, (billed, expected)
+        if number == _CORRECTED_DAY:
+            self.homes[CORRECTOR].metered_kwh[self.hours(number).start] += 1.0
+            self.write_readings(number)
+            assert self.open_costs(number) != billed
+        if number == _CORRECTED_DAY + _CORRECTION_DAYS:
+            self.await_correction(_CORRECTED_DAY)
         if number + 1 == self.programme.leaves:
             self.kill(f"{LEAVER}-site")
+
+    def await_correction(self, number: int) -> None:
+        """Wait until all members who are still there have a day's corrected statements."""
+        names = list(filter(self.is_online, self.programme.members(number)))
+        folders = [self.bill_folder(name, number) / "correction-1" for name in names]
+        self.wait(lambda: all(map(Path.exists, folders)), f"the correction of {self.day(number)}")
+        billed, expected = self.billed_costs(number), self.open_costs(number)
+        assert all(billed[BUSES[n]] == expected[BUSES[n]] for n in names), (billed, expected)
+        print(f"{self.day(number)}: {len(names)} members have the correction", flush=True)
 
     def time_s(self, number: int, clock_hour: int) -> float:
         return datetime(*self.day(number).timetuple()[:3], clock_hour, tzinfo=ZONE).timestamp()

@@ -96,7 +96,7 @@ def main() -> None:
 
         # Two long waits on the monotonic clock: for maintenance, and for a party that is gone.
         maintenance._WAKE_S, options = 5.0, node.ServeOptions
-        node.ServeOptions = lambda **values: options(**values | {"grace_s": 5.0})
+        node.ServeOptions = lambda **values: options(**values | {"grace_s": 1.0})
         agent.datetime = mqtt_link.datetime = _ShiftedDatetime
         # The clock skips most minutes, so the signal and the controller's step come once an hour.
         live_site._STEP_S, set_up = 5400.0, Schedule.__init__

@@ -111,6 +111,8 @@ def build_sealed_role(settings: Settings, excluded: Collection[str] = ()) -> Pro
     def build_unattested(records: Sequence[Any]) -> Machine:
         if not is_site:
             party = _build_party(settings, day_config, inputs, records)
+            absent = [bus for bus, node in day_config.groups.items() if node in excluded]
+            party.absent_buses = frozenset(absent)
             return party if ledger is None else ReportingParty(party, ledger)
         site_records = [record for record in records if not isinstance(record, ClientRecord)]
         group = _build_sites(settings, day_config, inputs, site_records)
