@@ -176,7 +176,7 @@ class EliminationParty(TaskRunner):
         if self._is_gate_closed:
             return []
         self._bids.accept(bid)
-        return self._close_gate() if len(self._bids.received) == len(self._bids.clients) else []
+        return self._close_gate() if self._has_all_inputs(self._bids) else []
 
     def _close_gate(self) -> list[Effect]:
         if self._is_gate_closed:

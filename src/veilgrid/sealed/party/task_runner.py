@@ -108,7 +108,15 @@ class TaskRunner(ABC):
         get five quarters of it for their inputs to a task.
     records
         The journal records from before a restart.
+
+    Attributes
+    ----------
+    absent_buses
+        The buses that are known not to bid. Set it before the start, so that the party does not
+        wait for them until the deadline.
     """
+
+    absent_buses: frozenset[int] = frozenset()
 
     def __init__(
         self,
@@ -298,7 +306,12 @@ class TaskRunner(ABC):
         if self._is_running:
             return []
         mailbox.accept(submission)
-        return self._run_task() if len(mailbox.received) == len(mailbox.clients) else []
+        return self._run_task() if self._has_all_inputs(mailbox) else []
+
+    def _has_all_inputs(self, mailbox: Mailbox) -> bool:
+        if len(mailbox.received) + len(self.absent_buses) < len(mailbox.clients):
+            return False
+        return all(n in mailbox.received or bus_of(n) in self.absent_buses for n in mailbox.clients)
 
     def _on_mpc_message(self, event: Event, message: MpcMessage) -> list[Effect]:
         session = session_of(message)
