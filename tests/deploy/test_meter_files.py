@@ -31,6 +31,7 @@ from veilgrid.deploy.service.billing.hosted_history import hosted_net_demand
 from veilgrid.deploy.service.billing.meter_files import MeterFiles
 from veilgrid.deploy.service.billing.supplied import plan_supply
 from veilgrid.deploy.service.forecasts import forecast_site
+from veilgrid.deploy.service.meter_folder import MeterFolder
 from veilgrid.errors import InputError
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.web.statement_links import create_statement_app
@@ -194,7 +195,7 @@ def test_a_member_is_warned_if_the_operator_shows_it_other_readings(street, monk
     def false_note(addresses, meters, *rest):
         ben = meters.get("home-2") and {"home-2": supplied.SuppliedMeter((1,) * 24, (0,) * 24)}
         cara = meters.get("home-3") and {"home-3": supplied.SuppliedMeter((1,), (0,))}
-        return Note(addresses, meters if rest else ben or cara or meters, *rest)
+        return Note(addresses, meters if len(rest) == 1 else ben or cara or meters, *rest)
 
     monkeypatch.setattr(bill_operator, "Note", false_note)
     drop(street, "all_kwh.csv", TRUE_KWH)
@@ -218,6 +219,7 @@ def test_a_file_that_lacks_a_member_is_reported_and_not_used(street):
         assert text in health
         assert text in "".join(map(str, bill.remarks))
     assert "not read as meter files: letter.pdf" in health
+    assert "home-1 are not used, because" in str(street.status("anna-site").warnings)
 
 
 @pytest.mark.parametrize("has_agreed", [False, True])
@@ -338,12 +340,50 @@ def test_the_contracts_come_from_the_charter_and_not_from_a_later_file(street):
 
     later = CONTRACTS.replace("2026-10-21T12:00", "2026-11-01")
     assert list(job(later).accounts) == ["home-5", *ALL[:3]]
-    for table, problem in (
-        ("member,start\nhome-1,2026-11-01\n", "none for the days on which it is a member"),
-        ("member,meter\nhome-1,home-2\n", "would bill the meter home-2 twice"),
-    ):
-        with pytest.raises(InputError, match=problem):
-            job(table)
+    with pytest.raises(InputError, match="would bill the meter home-2 twice"):
+        job("member,meter\nhome-1,home-2\n")
+
+
+def test_a_contract_that_has_ended_stops_no_bill_of_the_others(street):
+    table = "member,end\nhome-1,2026-09-30\nhome-2,\nhome-3,\n"
+    (street.dso / "members.csv").write_text(table)
+    found_again(street)
+    drop(street, "hosted_kwh.csv", true(*HOSTED))
+    street.start(*street.nodes())
+    bill = run_slot(street, 0)
+    assert sorted(statement.member for statement in bill.statements) == ALL[1:]
+    assert_billed(bill, TRUE_KWH)
+    assert "has no row for the days on which home-1 is a member" in str(bill.remarks)
+
+
+def test_a_meter_is_found_by_its_metering_point_and_billed_beyond_the_stated_power(street):
+    street.admit_as("anna-site", metering_point="AT 001", power_kw=0.1)
+    street.admit_as("ben-site", metering_point="AT002")  # The file names it after its bus.
+    street.admit_as("cara-site", metering_point="Home 5")  # That is another member's meter.
+    drop(street, "all_kwh.csv", {"at001": TRUE_KWH["home-1"]} | true(*ALL[1:]))
+    street.start(*street.nodes())
+    assert_billed(run_slot(street, 0), TRUE_KWH)
+    assert "meter_files" not in street.status("operator").warnings
+    compared = MeterFolder(street.machines["operator"].context.directory)
+    net_kw = [compared(horizon_of(DAY), ALL[:2]) for _ in range(2)][-1]
+    np.testing.assert_allclose([net_kw[bus] for bus in ALL[:2]], [*true(*ALL[:2]).values()])
+
+
+def test_everybody_is_told_that_an_invalid_file_is_not_billed_until_a_correction(street):
+    path = drop(street, "all_kwh.csv", TRUE_KWH | {"home-5": TRUE_KWH["home-5"] * 40})
+    street.start(*street.nodes())
+    bill, cause = run_slot(street, 0), "no file has been used, because one of them is invalid"
+    assert [s.member for s in bill.statements if s.missing] == HOSTED
+    for remarks in (bill.remarks, revisions(street, "anna")[0].bill.remarks):
+        assert cause in str(remarks)
+    assert cause in str(street.status("anna-site").warnings)
+    assert "member_power_max_kw is 30" in street.status("operator").failures[f"billing_{DAY}"]
+    drop(street, path.name, TRUE_KWH)
+    street.run(60)
+    detail = street.statuses()[str(DAY)].detail
+    assert re.search("not billed yet.*The next correction is due on 29 October", detail)
+    assert_billed(run_slot(street, 1), TRUE_KWH)
+    assert cause not in str(street.status("anna-site").warnings)
 
 
 def test_a_hosted_bus_is_not_billed_twice_while_a_member_runs_it(street):

@@ -22,7 +22,7 @@ from tests.support.billing_service import (
 )
 from veilgrid.billing.terms import Member
 from veilgrid.billing.totals import MeterSeries
-from veilgrid.deploy.log.records import Close, Rejection, ReplaceKey, Report, Submit
+from veilgrid.deploy.log.records import Close, Leave, Rejection, ReplaceKey, Report, Submit
 from veilgrid.deploy.service.billing import bill_site
 from veilgrid.deploy.service.billing.bill_client import Draft
 from veilgrid.deploy.service.billing.bill_messages import (
@@ -37,8 +37,9 @@ from veilgrid.deploy.service.billing.bill_messages import (
     CertifiedInput,
     Claims,
 )
-from veilgrid.deploy.service.billing.periods import recent_periods
-from veilgrid.deploy.service.billing.slots import bill_topic, terms_topic
+from veilgrid.deploy.service.billing.periods import make_bill_job, recent_periods
+from veilgrid.deploy.service.billing.slots import bill_topic, is_group_large_enough, terms_topic
+from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.messages import Message
 from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.state import BILL_ATTEMPTS, BILLS_COLLECTED, MemoryDisk, StateStore
@@ -109,6 +110,7 @@ def test_statements_arrive_without_the_operator_which_collects_its_copy_later(st
     street.start(*street.nodes("operator", PARTIES[0]))
     street.run_slot(DAY, 0)
     assert_statements(street, NET_KWH)
+    assert "the operator: has sent no input" in str(street.bills(DAY, "anna")[0].remarks[0])
     assert not street.bills(DAY)
     street.set_clock(DAY + timedelta(150), 12)  # The log has forgotten the period by now.
     street.stop(*(f"{name}-site" for name in NAMES))
@@ -119,16 +121,19 @@ def test_statements_arrive_without_the_operator_which_collects_its_copy_later(st
     assert [s.total_cents for s in copy.statements] == [s.total_cents for s in own]
 
 
-def test_a_probe_account_reads_one_interval_in_each_of_only_three_slots(street):
-    """The operator controls dora, who floods one hour at a time so that anna's totals show it."""
+def test_a_probe_account_reads_a_few_intervals_in_each_of_only_three_slots(street):
+    """The operator's dora floods two hours of different prices, which two totals separate."""
     street.write_readings("ben", DAY, np.ones(24))
     street.start(*street.nodes())
     for hour in range(6):
-        street.write_readings("dora", DAY, -15.0 * (np.arange(24) == hour))
+        street.write_readings("dora", DAY, -15.0 * np.isin(range(24), (hour, 17 + hour)))
         street.start(*street.nodes())  # A restart gives no further slot.
         street.run_slot(DAY, hour // 2)
-    received = [bill.statements[0].totals.received / 1e6 for bill in street.bills(DAY)]
-    assert received == pytest.approx(NET_KWH["anna"][[0, 2, 4]], abs=1e-5)
+    totals = [bill.statements[0].totals for bill in street.bills(DAY)]
+    sums = np.array([(own.received, own.received_value) for own in totals]).T / 1e6
+    assert sums[0] == pytest.approx(NET_KWH["anna"][[[0, 2, 4], [17, 19, 21]],].sum(0), abs=1e-5)
+    read_kwh = np.linalg.solve([[1, 1], buying_prices(DAY)[[0, 17]]], sums)
+    assert read_kwh.round(3).ravel().tolist() == NET_KWH["anna"][[0, 2, 4, 17, 19, 21]].tolist()
     assert len({message.header for message in sent(street, "anna-site", BillInput)}) == 1
     assert [len(street.bills(DAY, name)) for name in NAMES] == [3] * 4
 
@@ -144,6 +149,74 @@ def test_a_correction_is_skipped_unless_an_input_has_changed(street):
     shutil.rmtree(street.settings("ben-site").owner_folder / str(DAY))  # His input stays in force.
     street.run_slot(DAY, 2)
     assert_statements(street, NET_KWH, changed)
+
+
+@pytest.mark.parametrize("node", ["dora-site", "operator"])
+def test_nobody_blocks_a_correction_by_withdrawing_its_input(street, monkeypatch, node):
+    street.start(*street.nodes())
+    billing = street.machines[node].services["bills"]
+    if node == "operator":  # Its readings are billed for everybody, and the members have none.
+        series = {BUSES[name]: MeterSeries(net_kwh) for name, net_kwh in NET_KWH.items()}
+        monkeypatch.setattr(billing, "_draft", lambda *_: Draft(Claims(members=(*series,)), series))
+        street.stop(*(f"{name}-site" for name in NAMES))
+    street.run_slot(DAY, 0)
+    monkeypatch.setattr(billing, "_draft", lambda *_: Draft(Claims()))
+    changed = NET_KWH | {"cara": NET_KWH["cara"] + 1}
+    street.write_readings("cara", DAY, changed["cara"])
+    street.run_slot(DAY, 1)
+    first, second = street.slots(DAY)
+    assert node in second.submitters
+    assert (second.headers[node], second.lost) == (first.headers[node], [])
+    if node != "operator":
+        assert_statements(street, NET_KWH, changed)
+
+
+def test_a_correction_deducts_a_statement_that_has_been_deleted(street):
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
+    revisions = [NET_KWH, *(NET_KWH | {"cara": NET_KWH["cara"] + more} for more in (1, 2))]
+    street.write_readings("cara", DAY, revisions[1]["cara"])
+    street.run_slot(DAY, 1)
+    shutil.rmtree(street.home / "anna" / "plans")
+    shutil.rmtree(street.home / "ben" / "plans" / "bills" / str(DAY) / "correction-1")
+    street.write_readings("cara", DAY, revisions[2]["cara"])
+    street.run_slot(DAY, 2)
+    assert_statements(street, *revisions)
+
+
+def test_one_member_cannot_declare_a_period_billed_before_the_log(street):
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
+    slot = replace_field(street.slots(DAY)[0], may_predate_log=True)
+
+    def revision(*nodes):
+        claims = {n: replace(slot.headers[n], claims=Claims(earlier_count=7)) for n in nodes}
+        return replace_field(slot, headers=slot.headers | claims).revision
+
+    assert [revision("dora-site"), revision("dora-site", "ben-site")] == [0, 7]
+    assert revision("operator") == 7
+
+
+def test_the_accounts_of_one_process_complete_no_group(street):
+    job = street.job(DAY)
+    flats = {f"flat-{number}": Account("dora-site", f"flat-{number}") for number in range(2)}
+    job = replace(job, accounts=job.accounts | flats)
+    assert not is_group_large_enough(job, {"home-1", "home-4", *flats})
+    assert is_group_large_enough(job, {"home-1", "home-2", "flat-1"})
+
+
+def test_a_member_that_returns_is_not_billed_for_the_days_between(street):
+    dora = street.log.state.members["dora-site"].join
+    street.set_clock(date(2026, 11, 3), 12)
+    street.log.execute(dora.node, Leave())
+    street.set_clock(date(2026, 11, 20), 12)
+    street.log.approve(dora)
+    street.set_clock(date(2026, 12, 1), 12)
+    directory = Directory(street.settings(PARTIES[0]), street.log.port(PARTIES[0]))
+    november = list(recent_periods(street.log.state, date(2026, 11, 30)))[-1]
+    job = make_bill_job(street.log.state, directory, november)
+    members = [m for m in job.terms.members if m.name in job.members_of(dora.node)]
+    assert [(m.first // 24, m.end // 24) for m in members] == [(0, 3), (20, 30)]
 
 
 def test_the_operator_and_its_party_cannot_choose_terms_or_accounts(street):
@@ -318,21 +391,43 @@ def test_a_member_that_has_lost_its_disk_gets_its_statements_again(street):
     assert_statements(street, *revisions)
 
 
-def test_readings_beyond_the_connection_are_not_billed(street, monkeypatch):
-    """Dora's process skips its own check, so the parties have to find the 16 kW on shares."""
-    honest = bill_site.load_local_readings
+@pytest.mark.parametrize(("power_kw", "claimed_kw"), [(0.0, 16.0), (5.0, 5.1)])
+def test_readings_beyond_the_connection_are_not_billed(street, monkeypatch, power_kw, claimed_kw):
+    """Dora's process skips its own check, so the parties have to find the excess on shares."""
+    honest, claimed = bill_site.load_local_readings, MeterSeries(np.full(24, -claimed_kw))
 
     def load(settings, *arguments):
-        is_dora = settings.node == "dora-site"
-        return (
-            {"home-4": MeterSeries(np.full(24, -16.0))} if is_dora else honest(settings, *arguments)
-        )
+        return {"home-4": claimed} if settings.node == "dora-site" else honest(settings, *arguments)
 
     monkeypatch.setattr(bill_site, "load_local_readings", load)
+    street.admit_as("dora-site", power_kw=power_kw)
+    street.write_readings("cara", DAY, np.full(24, 14.0))
     street.start(*street.nodes())
     street.run_slot(DAY, 0)
-    dora = street.bills(DAY)[0].statements[3]
-    assert (dora.missing, dora.totals.fed_in) == ("out of range", 0)
+    *_, cara, dora = street.bills(DAY)[0].statements
+    assert (dora.missing, dora.totals.fed_in, cara.totals.drawn) == ("out of range", 0, 24 * 14e6)
+
+
+def test_a_few_impossible_readings_cost_an_honest_member_only_these(street):
+    for name, peak_kwh in (("anna", 14.0), ("cara", 6.0)):
+        street.admit_as(f"{name}-site", power_kw=2.0)
+        street.write_readings(name, DAY, np.where(np.arange(24) == 5, peak_kwh, 1.0))
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
+    totals = [s.totals for s in street.bills(DAY)[0].statements[::2]]
+    assert [(own.drawn, own.estimated_intervals) for own in totals] == [(24e6, 1), (29e6, 0)]
+    assert "exceed the connection's 2 kW" in str(street.status("anna-site").warnings)
+
+
+def test_a_slot_without_a_result_makes_the_operator_unhealthy(street):
+    street.tamper = lambda _, send: None if isinstance(send.message, BillRound) else send
+    street.start(*street.nodes())
+    street.now_s = street.period(DAY).due_s(0)
+    street.run(60)
+    assert not street.status("operator").failures
+    street.now_s += 900
+    street.run(30)
+    assert "has no result yet" in street.status("operator").failures[f"billing_{DAY}"]
 
 
 def test_a_bill_is_on_the_disk_before_the_record_that_says_so(street, monkeypatch):

@@ -134,6 +134,12 @@ class BillingService:
         new = Charter.of(replace(old.deployment, **fields), old.buses, old.files)
         self.log.approve(ChangeCharter(new, digest(old)))
 
+    def admit_as(self, node: str, **fields: object) -> None:
+        """Pretend that a founder's admission has stated these fields of `Join`."""
+        state = self.log.state
+        member = replace(state.members[node], join=replace(state.members[node].join, **fields))
+        self.log.state = replace(state, members=state.members | {node: member})
+
     def bill_monthly_after(self, last_day: date) -> None:
         """Spare the corrections of a day from passing dozens of empty periods."""
         self.set_clock(last_day, 12)

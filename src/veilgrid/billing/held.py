@@ -7,7 +7,7 @@ seeds, and a recipient need not have been online. With the seeds, a member and t
 the same `Proof` as in `veilgrid.billing.protocol`.
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -61,12 +61,14 @@ def compute_held(
     is_enough: Callable[[set[str]], bool],
     required: Collection[str] = (),
     claims: Mailbox | None = None,
+    powers_kw: Mapping[str, float] | None = None,
 ) -> MpcCoroutine[tuple[list[HeldOutput], list[list[bytes]]]]:
     """Return each member's output, and this party's seeds of its pad.
 
     The clients of ``mailbox`` are named after connections. Both lists are empty if ``is_enough``
     rejects the set of members with valid readings. Of the submissions in ``claims``, only the
-    shifted energy counts, in place of that in ``mailbox``.
+    shifted energy counts, in place of that in ``mailbox``. ``powers_kw`` bounds the readings of
+    some connections more tightly than the terms do.
 
     Raises
     ------
@@ -85,7 +87,9 @@ def compute_held(
         for name in sorted(claimed.keys() & inputs.keys()):
             readings, shifted = inputs[name], claimed[name][size - 2]
             inputs[name] = concatenate([readings[: size - 2], shifted, readings[size - 1]])
-    shared, values, reasons = yield from protocol.compute_outputs(mpc, terms, inputs, rejected)
+    shared, values, reasons = yield from protocol.compute_outputs(
+        mpc, terms, inputs, rejected, powers_kw
+    )
     if not is_enough({m.name for m, why in zip(terms.members, reasons, strict=True) if not why}):
         yield from mpc.verify_and_agree()
         return [], []

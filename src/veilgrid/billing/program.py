@@ -37,7 +37,7 @@ import numpy as np
 
 from veilgrid.billing.rates import FACTOR_BITS, Rates, RateTable, price_units
 from veilgrid.billing.terms import PRICE_DECIMALS, WEIGHT_SUM_MAX, BillingTerms
-from veilgrid.billing.totals import MICRO
+from veilgrid.billing.totals import MICRO, MeterSeries
 from veilgrid.grid.network import Floats, Integers
 from veilgrid.mpc import Mpc, MpcCoroutine, Shares, concatenate
 from veilgrid.mpc.boolean import COMPARABLE_BITS
@@ -70,9 +70,21 @@ class SharedTotals:
     rejected: list[str]
 
 
-def reading_limit(terms: BillingTerms) -> int:
-    """Return the largest magnitude of a valid reading, in millionths of a kWh."""
-    return round(terms.power_max_kw * terms.horizon.hours * MICRO)
+def reading_limit(terms: BillingTerms, power_kw: float = np.inf) -> int:
+    """Return the largest magnitude of a connection's valid reading, in millionths of a kWh."""
+    return round(min(power_kw, terms.power_max_kw) * terms.horizon.hours * MICRO)
+
+
+def is_within_range(terms: BillingTerms, series: MeterSeries, power_kw: float) -> bool:
+    """Return whether a connection's readings pass the parties' range check."""
+    largest = np.maximum(*series.directions(is_separate=terms.separate_directions))
+    sums = largest[_range_check_groups(len(largest))].reshape(-1, _RANGE_CHECK_GROUP).sum(axis=1)
+    return bool(sums.max() <= _RANGE_CHECK_GROUP * reading_limit(terms, power_kw))
+
+
+def _range_check_groups(count: int) -> Integers:
+    """Return the intervals of a period, with the last one repeated to fill its group."""
+    return np.arange(count + -count % _RANGE_CHECK_GROUP).clip(max=count - 1)
 
 
 def reading_count(terms: BillingTerms) -> int:
@@ -183,11 +195,9 @@ class _Community:
         """Add up the members' series by interval."""
         return sum(series, self.zeros).with_bound(self.sum_bound)
 
-    def split(self, readings: Mapping[int, Shares]) -> MpcCoroutine[list[int]]:
-        """Split net demand into import and feed-in, and return the rows that are within range."""
-        mpc, valid = self.mpc, []
-        padded = np.arange(self.intervals + -self.intervals % _RANGE_CHECK_GROUP)
-        padded = padded.clip(max=self.intervals - 1)
+    def split(self, readings: Mapping[int, Shares], limits: Integers) -> MpcCoroutine[list[int]]:
+        """Split net demand into import and feed-in, and return the rows within their limit."""
+        mpc, valid, padded = self.mpc, [], _range_check_groups(self.intervals)
         for rows in self._blocks(sorted(readings)):
             presence = self.presence[rows].astype(np.int64).ravel()
             net = _scale(concatenate(readings[row][: self.intervals] for row in rows), presence)
@@ -201,7 +211,8 @@ class _Community:
                 imported, fed_in, largest = imported + both, fed_in + both, largest + both
             order = np.arange(len(rows))[:, None] * self.intervals + padded
             magnitudes = largest[order.ravel()].sum(_RANGE_CHECK_GROUP)
-            excesses = yield from mpc.is_negative(self.bound - magnitudes)
+            allowed = (_RANGE_CHECK_GROUP * limits[rows]).repeat(len(magnitudes) // len(rows))
+            excesses = yield from mpc.is_negative(mpc.constant(allowed) - magnitudes)
             is_valid = yield from mpc.is_zero(excesses.sum(len(excesses) // len(rows)))
             for index in np.flatnonzero((yield from mpc.open(is_valid))).tolist():
                 self.drawn[rows[index]] = self._row(imported, index).with_bound(self.bound)
@@ -427,17 +438,22 @@ def _repeated(community: _Community, generation: Shares) -> MpcCoroutine[_Alloca
 
 
 def compute_shared_totals(
-    mpc: Mpc, terms: BillingTerms, readings: Mapping[str, Shares]
+    mpc: Mpc,
+    terms: BillingTerms,
+    readings: Mapping[str, Shares],
+    powers_kw: Mapping[str, float] | None = None,
 ) -> MpcCoroutine[SharedTotals]:
     """Compute all members' totals without revealing them.
 
     ``readings`` holds the `reading_count` values of each connection that submitted them. They
     must be within the bound that their shares state, which may exceed `reading_limit`.
+    ``powers_kw`` has the connections whose power is lower than that of the terms.
     """
     community = _Community(mpc, terms)
     names = [connection.name for connection in community.table.connections]
     rows = {name: row for row, name in enumerate(names)}
-    valid = yield from community.split({rows[name]: series for name, series in readings.items()})
+    limits = np.array([reading_limit(terms, (powers_kw or {}).get(name, np.inf)) for name in names])
+    valid = yield from community.split({rows[name]: own for name, own in readings.items()}, limits)
     yield from community.estimate_missing(valid)
     yield from community.apply_factors()
     demand, generation = community.total(community.imported), community.total(community.fed_in)

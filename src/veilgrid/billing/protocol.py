@@ -273,7 +273,11 @@ def accept_inputs(
 
 
 def compute_outputs(
-    mpc: Engine, terms: BillingTerms, inputs: Mapping[str, Shares], rejected: Mapping[str, str]
+    mpc: Engine,
+    terms: BillingTerms,
+    inputs: Mapping[str, Shares],
+    rejected: Mapping[str, str],
+    powers_kw: Mapping[str, float] | None = None,
 ) -> MpcCoroutine[tuple[program.SharedTotals, list[Shares], list[str]]]:
     """Return the exact totals, the values of each member's entry, and why it is estimated.
 
@@ -281,7 +285,7 @@ def compute_outputs(
     """
     connections, size = terms.connections(), program.reading_count(terms)
     readings = {name: values[:size] for name, values in inputs.items()}
-    shared = yield from program.compute_shared_totals(mpc, terms, readings)
+    shared = yield from program.compute_shared_totals(mpc, terms, readings, powers_kw)
     rejected = {**rejected, **dict.fromkeys(shared.rejected, OUT_OF_RANGE)}
     valid_members = {c.member for c in connections if c.name not in rejected}
     scale = program.total_scale(terms)

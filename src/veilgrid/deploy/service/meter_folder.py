@@ -28,7 +28,11 @@ class MeterFolder:
             return {}
         if (request := (files.version, horizon, buses)) != self._request:
             self._request, self._net_kw = request, {}
-            for bus, meter in files.read(horizon, buses, Diagnostics()).items():
+            log, day = self._directory.log_state, str(horizon.local_time(0).date())
+            joins = [member.join for member in log.members_on(day)] if log else []
+            points = {join.buses: join.metering_point for join in joins}
+            by_name = {points.get((bus,)) or bus: bus for bus in buses}
+            for name, meter in files.read(horizon, by_name, Diagnostics(), by_name).items():
                 kwh = np.where(meter.is_substitute, np.nan, meter.kwh)
-                self._net_kw[bus] = (kwh[0] - kwh[1]) / horizon.hours
+                self._net_kw[by_name[name]] = (kwh[0] - kwh[1]) / horizon.hours
         return self._net_kw

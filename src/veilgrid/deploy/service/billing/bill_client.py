@@ -86,6 +86,7 @@ class BillingClient(BillingService):
         self._receipts: dict[BillSlot, dict[str, bytes]] = {}
         self._indexes: dict[NodeId, set[BillSlot]] = {}
         self._deliveries: dict[BillSlot, dict[NodeId, BillDelivery]] = {}
+        self._refetched: set[BillSlot] = set()
         self._tried_s: dict[object, float] = {}
         self.problems: dict[str, str] = {}
 
@@ -101,8 +102,8 @@ class BillingClient(BillingService):
         """Return this process's input, if it has one now. ``closed`` are the period's bills."""
 
     @abstractmethod
-    def _store(self, collected: CollectedBill) -> None:
-        """Write the statements of a result."""
+    def _store(self, collected: CollectedBill, closed: list[Bill]) -> None:
+        """Write the statements of a result, unless it is among the period's bills, ``closed``."""
 
     def _advance(self, periods: list[tuple[Period, list[SlotState]]], now_s: float) -> list[Effect]:
         effects: list[Effect] = []
@@ -215,7 +216,8 @@ class BillingClient(BillingService):
         )
         self.status.set_warning(f"terms_{state.slot.label}", problem if changes else "")
         estimates = tuple(s.member for s in closed[-1].statements if s.missing)
-        return None if changes else Claims(earlier_count=len(closed), earlier_estimates=estimates)
+        count = closed[-1].revision + 1
+        return None if changes else Claims(earlier_count=count, earlier_estimates=estimates)
 
     def _seal(self, state: SlotState, draft: Draft) -> SentInput:
         job, slot = state.job, state.slot
@@ -265,11 +267,26 @@ class BillingClient(BillingService):
         collected = next(self._proven(slot), None)
         if collected is None:
             return False
-        if (previous := collected.bill.previous) and previous not in self.collected:
-            self._deliveries.setdefault(previous, {})
-            return False
+        terms, previous = collected.bill.job.terms, collected.bill.previous
         try:
-            self._store(collected)
+            closed = self.archive.revisions(terms)
+            if previous and not collected.follows(closed) and slot not in self._refetched:
+                self._refetched.add(
+                    slot
+                )  # The previous one may have been deleted from the archive.
+                self.collected.discard(previous)
+            if previous and previous not in self.collected:
+                self._deliveries.setdefault(previous, {})
+                self.wake_at(self.context.clock() + self.patience_s)
+                return False
+            if collected.can_deduct(closed):
+                self._store(collected, closed)
+            else:
+                self.status.set_warning(
+                    f"statement_{slot.label}",
+                    f"the correction of {terms.period()} is not written, because the bill that it "
+                    "corrects is not on this host; the operator has a copy of both",
+                )
             self.context.state.save(BILLS_COLLECTED, sorted({*self.collected, slot}))
         except (VeilgridError, OSError) as error:
             self.problems[slot.label] = f"the bill from {slot.label} cannot be stored: {error}"

@@ -30,10 +30,12 @@ class BillSlot(msgspec.Struct, frozen=True, order=True, array_like=True):
 
 
 class Account(msgspec.Struct, frozen=True):
-    """The site process and the bus of a billed member."""
+    """The site process and the bus of a billed member, and what its admission has stated."""
 
     node: str
     bus: str
+    metering_point: str = ""
+    power_kw: float | None = None
 
 
 class BillJob(msgspec.Struct, frozen=True, kw_only=True):
@@ -79,6 +81,15 @@ class BillJob(msgspec.Struct, frozen=True, kw_only=True):
         """Return the name of a connection's meter in files: its contract's, or else its bus."""
         member = self.terms.members[connection.member].name
         return self.accounts[member].bus if connection.meter == member else connection.meter
+
+    def account_of(self, connection: Connection) -> Account:
+        """Return the account to which a connection is billed."""
+        return self.accounts[self.terms.members[connection.member].name]
+
+    def metering_point(self, connection: Connection) -> str:
+        """Return the other name of a meter that is named after its bus; empty if it has none."""
+        account = self.account_of(connection)
+        return account.metering_point if self.meter_name(connection) == account.bus else ""
 
 
 class SuppliedMeter(msgspec.Struct, frozen=True):

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from veilgrid.billing.addresses import ISSUER, keep_recipients
 from veilgrid.billing.statements import Address, Bill, substation_warnings
 from veilgrid.billing.totals import MICRO
+from veilgrid.deploy.deployment_file import METER_FILES_FOLDER
 from veilgrid.deploy.service.billing.bill_client import BillingClient, Draft
 from veilgrid.deploy.service.billing.bill_messages import BillJob, Claims
 from veilgrid.deploy.service.billing.bill_status import RunState, RunStatus
@@ -25,10 +26,11 @@ from veilgrid.deploy.service.billing.bills import (
     CollectedBill,
     Note,
     PeriodRecord,
+    last_totals,
 )
 from veilgrid.deploy.service.billing.periods import Period, make_bill_job
 from veilgrid.deploy.service.billing.slots import SlotState, is_group_large_enough
-from veilgrid.deploy.service.billing.supplied import supplied_series
+from veilgrid.deploy.service.billing.supplied import Supply, supplied_series
 from veilgrid.deploy.service.billing.supply_monitor import SupplyMonitor
 from veilgrid.deploy.service.process import Context
 from veilgrid.deploy.settings import parties_needed
@@ -72,7 +74,12 @@ class OperatorBilling(BillingClient):
         job = state.job
         if (claims := self.earlier_claims(state, closed)) is None:
             return Draft(Claims(earlier_count=len(closed)))
-        supply = self._supplies.of(state.slot.label, job)
+        try:
+            supply = self._supplies.of(state.slot.label, job)
+        except InputError:
+            if self.me in state.headers or not state.may_close:
+                raise
+            supply = Supply.of_invalid_files()
         if supply is None or (self.me in state.headers and not supply.is_changed):
             return None
         is_enough = is_group_large_enough(job, {*state.sources, *supply.members})
@@ -83,11 +90,15 @@ class OperatorBilling(BillingClient):
         except (InputError, OSError):
             addresses = {}  # The operator's copy waits for a valid table, and says so.
         notes = {str(self.me): Note({}, supply.meters, supply.warnings)}
+        unused = tuple(w for w in supply.unused if w.where == METER_FILES_FOLDER)
+        earlier = {} if state.billed else last_totals(closed)
         for node in dict.fromkeys(account.node for account in job.accounts.values()):
             members = job.members_of(node)
             notes[node] = Note(
                 {name: addresses[name] for name in (ISSUER, *members) if name in addresses},
                 {c: supply.meters[c] for c in job.connections_of(*members) if c in supply.meters},
+                unused,
+                {name: earlier[name] for name in members if name in earlier},
             )
         claims = replace(
             claims, members=supply.members, spare=supply.spare, is_changed=supply.is_changed
@@ -100,9 +111,9 @@ class OperatorBilling(BillingClient):
         addresses = read_operator_addresses(self.context.settings, list(job.accounts), diagnostics)
         return keep_recipients(addresses, closed[-1], diagnostics) if closed else addresses
 
-    def _store(self, collected: CollectedBill) -> None:
+    def _store(self, collected: CollectedBill, closed: list[Bill]) -> None:
         job, label, diagnostics = collected.bill.job, collected.bill.slot.label, Diagnostics()
-        if not collected.is_among(closed := self.archive.revisions(job.terms)):
+        if not collected.is_among(closed):
             bill = collected.make_bill(closed, self._addresses(job, closed, diagnostics))
             self._substation.refresh()
             reconciliation = self._substation.reconcile(bill, diagnostics)
@@ -127,7 +138,12 @@ class OperatorBilling(BillingClient):
             status = self._reconcile(status, states[-1].job) if states else status
         except (VeilgridError, OSError) as error:
             state, detail = "failed", str(error)
-        self.status.set_failure(f"billing_{label}", detail if state == "failed" else "")
+        is_running = state == status.state == "running"
+        is_stuck = is_running and self.context.clock() > status.since_s + 3 * self.window_s
+        stuck = f"the slot of the period from {label} has no result yet; see the parties' logs"
+        self.status.set_failure(
+            f"billing_{label}", detail if state == "failed" else stuck * is_stuck
+        )
         self.status.set_warning(f"billing_{label}", detail if state == "closed" else "")
         if (state, detail) == (status.state, status.detail):
             return status

@@ -313,9 +313,16 @@ class PartyBilling(BillingService):
             for submission, header in offered
             if (first := self.slot_state(header.slot)) and not set(names) <= set(first.job.parties)
         ]
+        # A connection's power that was stated too low must not void the grid operator's readings.
+        powers_kw = {
+            c.name: power_kw
+            for c in job.terms.connections()
+            if c.name in authors and authors[c.name].node != job.operator
+            if (power_kw := job.account_of(c).power_kw)
+        }
         is_enough = partial(is_group_large_enough, job)
         outputs, seeds = yield from compute_held(
-            mpc, job.terms, fill(offered), is_enough, required, fill(claimed)
+            mpc, job.terms, fill(offered), is_enough, required, fill(claimed), powers_kw
         )
         if not outputs:
             return NO_RESULT

@@ -73,12 +73,15 @@ class SiteBilling(BillingClient):
             return None
         return Draft(replace(claims, members=tuple(members), is_changed=is_changed), readings)
 
-    def _store(self, collected: CollectedBill) -> None:
+    def _store(self, collected: CollectedBill, closed: list[Bill]) -> None:
         terms = collected.bill.job.terms
-        if collected.is_among(closed := self.archive.revisions(terms)):
+        if collected.is_among(closed):
             return
         bill = collected.make_bill(closed, collected.note.addresses)
         warnings = [*self._check(collected, bill), *self._deviations(collected)]
+        warnings += (
+            Finding("the operator's meter files", w.problem) for w in collected.note.warnings
+        )
         bill = dataclasses.replace(bill, remarks=(*warnings, *bill.remarks))
         self.archive.add(bill, collected.supplied_meters(), is_whole=False)
         label = collected.bill.slot.label

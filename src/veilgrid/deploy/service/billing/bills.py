@@ -45,11 +45,15 @@ class PeriodRecord(msgspec.Struct, frozen=True):
 
 
 class Note(msgspec.Struct, frozen=True):
-    """What the operator's input tells one recipient: addresses, and readings by connection."""
+    """What the operator's input tells one recipient: addresses, and readings by connection.
+
+    ``earlier`` has the number and the total of each member's last statement from before the log.
+    """
 
     addresses: dict[str, Address] = {}
     meters: dict[str, SuppliedMeter] = {}
     warnings: tuple[Finding, ...] = ()
+    earlier: dict[str, tuple[str, int]] = {}
 
 
 class CollectedBill(NamedTuple):
@@ -69,16 +73,27 @@ class CollectedBill(NamedTuple):
         proofs = (s.proof for bill in closed for s in bill.statements[:1] if s.proof)
         return any(proof.entry == own.entry for proof in proofs for own in self.proofs.values())
 
+    def follows(self, closed: Sequence[Bill]) -> bool:
+        """Return whether the period's stored bills reach up to the one that this corrects."""
+        return self.bill.revision <= (closed[-1].revision + 1 if closed else 0)
+
+    def can_deduct(self, closed: Sequence[Bill]) -> bool:
+        """Return whether the amounts that have been billed before are known."""
+        is_noted = self.bill.previous is None and self.proofs.keys() <= self.note.earlier.keys()
+        return is_noted or self.follows(closed)
+
     def make_bill(self, closed: Sequence[Bill], addresses: Mapping[str, Address]) -> Bill:
-        """Return the statements, as a correction of the last of ``closed`` if there is one."""
+        """Return the statements, which correct the last of ``closed``. It needs `can_deduct`."""
         job, terms = self.bill.job, self.bill.job.terms
         table, digest, statements = RateTable(terms), terms.digest(), list[Statement]()
-        revision = max(self.bill.revision, len(closed))
+        revision = max(self.bill.revision, closed[-1].revision + 1 if closed else 0)
         earlier = {s.member: s for s in closed[-1].statements} if closed else {}
+        billed = last_totals(closed) if self.follows(closed) else self.note.earlier
         for row, member in enumerate(terms.members):
             if (proof := self.proofs.get(member.name)) is None:
                 continue
             old = earlier.get(member.name)
+            corrects, previous_cents = billed.get(member.name, ("", 0))
             statement = make_statement(
                 terms,
                 table.of_member(row),
@@ -89,8 +104,8 @@ class CollectedBill(NamedTuple):
                 terms=digest,
                 missing=proof.entry.missing,
                 proof=proof,
-                corrects=old.number if old else "",
-                previous_cents=old.total_cents if old else 0,
+                corrects=corrects,
+                previous_cents=previous_cents,
                 issuer=addresses.get(ISSUER) or (old.issuer if old else None),
                 recipient=addresses.get(member.name) or (old.recipient if old else None),
             )
@@ -99,12 +114,20 @@ class CollectedBill(NamedTuple):
         advice = FINAL_ADVICE if is_last else "readings that arrive count in the next correction"
         remarks = [*job.warnings, *small_group_warnings(terms)]
         remarks += estimate_warnings(terms, statements, advice)
-        if revision and not closed:
-            problem = "is not on this host, so the amount billed before has not been deducted"
+        if not self.follows(closed):
+            problem = "is not on this host, so the amount that the operator states is deducted"
             remarks.append(Finding("the previous statement", problem, "compare it with your copy"))
+        if not any(self.bill.notes.values()):
+            problem = "has sent no input to this bill, so no meter files of its host are used"
+            remarks.append(Finding("the operator", problem, advice))
         return Bill(
             terms=terms, statements=tuple(statements), revision=revision, remarks=tuple(remarks)
         )
+
+
+def last_totals(closed: Sequence[Bill]) -> dict[str, tuple[str, int]]:
+    """Return the number and the total of each member's statement in the last of some bills."""
+    return {s.member: (s.number, s.total_cents) for bill in closed[-1:] for s in bill.statements}
 
 
 class BillStore(Protocol):

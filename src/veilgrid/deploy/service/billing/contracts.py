@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 
 from veilgrid.billing.inputs.members import Contracts, read_contracts, read_shares
 from veilgrid.billing.terms import Assignment, Member
-from veilgrid.deploy.log.records import Charter
+from veilgrid.deploy.log.records import Charter, is_run_by_operator
 from veilgrid.deploy.service.billing.bill_messages import Account, BillJob
 from veilgrid.deploy.service.billing.rules import billing_rules
 from veilgrid.errors import Finding, InputError
@@ -54,12 +54,13 @@ def load_contracts(
 def with_contracts(charter: Charter, job: BillJob, diagnostics: Diagnostics) -> BillJob:
     """Return a job with the members' shares and contracts from the charter's tables.
 
-    A contract applies only within the membership that the log gives.
+    A member with rows is billed only where they overlap the membership that the log gives. If they
+    do not, it is left out: the table of a past period cannot change, so an error would be for good.
 
     Raises
     ------
     InputError
-        A table is invalid, or has rows for a member but none within its membership.
+        A table is invalid.
     """
     terms = job.terms
     if (contracts := load_contracts(charter, terms.horizon, diagnostics)) is None:
@@ -76,11 +77,21 @@ def with_contracts(charter: Charter, job: BillJob, diagnostics: Diagnostics) -> 
     applied, unlisted = [], []
     for member in terms.members:
         name = member.name if member.name in listed else job.accounts[member.name].bus
-        if name in listed:
-            applied.append(_within_membership(member, by_name.get(name)))
-        else:
+        if name not in listed:
             applied.append(replace(member, share=0.0 if has_shares else 1.0))
             unlisted.append(name)
+            continue
+        own = _within_membership(member, by_name[name]) if name in by_name else None
+        applied += [own] if own else []
+        is_cut = own is None or (own.first, own.end) != (member.first, member.end)
+        if is_cut and not is_run_by_operator(job.accounts[member.name].node):
+            problem = (
+                f"has no row for {'some' if own else 'the'} days on which {member.name} is a member"
+            )
+            advice = "they are not billed; correct the dates, or remove the member"
+            diagnostics.add_warning(MEMBERS_FILE, problem, advice)
+    if not applied:
+        raise InputError([Finding(MEMBERS_FILE, "has no row for the days of any member")])
     if unlisted and has_shares:
         problem = f"has no row for {format_names(unlisted)}, whose share is therefore zero"
         diagnostics.add_warning(MEMBERS_FILE, problem, "add a row for each")
@@ -89,7 +100,9 @@ def with_contracts(charter: Charter, job: BillJob, diagnostics: Diagnostics) -> 
             [Finding(MEMBERS_FILE, "gives no member a share", "name them by their bus")]
         )
     job = replace(
-        job, terms=replace(terms, members=tuple(applied), share_total=contracts.whole_share)
+        job,
+        terms=replace(terms, members=tuple(applied), share_total=contracts.whole_share),
+        accounts={member.name: job.accounts[member.name] for member in applied},
     )
     _check_meters(job)
     producers = [
@@ -137,26 +150,21 @@ def _shares_of(members: Sequence[Member]) -> list[float]:
     return [row.share for member in members for row in member.assignments or (member,)]
 
 
-def _within_membership(member: Member, contract: Member | None) -> Member:
-    """Return a member with those parts of its contract that lie within its membership."""
-    rows: Sequence[Assignment] = ()
-    if contract is not None:
-        plain = Assignment(contract.name, contract.first, contract.end, contract.share)
-        rows = [
-            replace(
-                row,
-                meter=member.name if row.meter == contract.name else row.meter,
-                first=max(row.first, member.first),
-                end=min(row.end, member.end),
-            )
-            for row in contract.assignments or (plain,)
-            if row.first < member.end and member.first < row.end
-        ]
-    if contract is None or not rows:
-        problem = f"has rows for {member.name}, but none for the days on which it is a member"
-        raise InputError(
-            [Finding(MEMBERS_FILE, problem, "correct the dates, or remove the member")]
+def _within_membership(member: Member, contract: Member) -> Member | None:
+    """Return a member with those parts of its contract that lie within its membership, if any."""
+    plain = Assignment(contract.name, contract.first, contract.end, contract.share)
+    rows = [
+        replace(
+            row,
+            meter=member.name if row.meter == contract.name else row.meter,
+            first=max(row.first, member.first),
+            end=min(row.end, member.end),
         )
+        for row in contract.assignments or (plain,)
+        if row.first < member.end and member.first < row.end
+    ]
+    if not rows:
+        return None
     first, end = min(row.first for row in rows), max(row.end for row in rows)
     is_plain = rows == [Assignment(member.name, first, end, rows[0].share)]
     return replace(

@@ -5,7 +5,7 @@ a reading of the same meter, direction and time, the one that was modified later
 """
 
 import logging
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -117,24 +117,31 @@ class MeterFiles:
         return [path.name for path, s in self._files() if s.start_s < min(time_s, s.end_s)]
 
     def read(
-        self, horizon: Horizon, names: Collection[str], diagnostics: Diagnostics
+        self,
+        horizon: Horizon,
+        names: Collection[str],
+        diagnostics: Diagnostics,
+        fallbacks: Mapping[str, str] | None = None,
     ) -> dict[str, FileReadings]:
         """Return the readings of those named meters that the files have in a horizon.
 
-        ``diagnostics`` receives the errors of a file, which is then left out, and warnings of other
-        meters and of replaced readings.
+        In a file that lacks a name, the meter of its name in ``fallbacks`` counts. ``diagnostics``
+        receives the errors of a file, which is then left out, and warnings of other meters and of
+        replaced readings.
         """
+        fallbacks = fallbacks or {}
         start_s = horizon.local_time(0).timestamp()
         readings: dict[str, FileReadings] = {}
         for path, survey in self._files():
             if survey.end_s <= start_s or survey.start_s >= start_s + 60 * horizon.minutes:
                 continue
             try:
-                data = self._read(path, diagnostics, horizon, names)
+                data = self._read(path, diagnostics, horizon, [*names, *fallbacks.values()])
             except InputError as error:
                 diagnostics.errors += error.findings
                 continue
-            meters = {name: meter for name in names if (meter := data.find(name))}
+            found = {n: data.find(n) or data.find(fallbacks.get(n, n)) for n in names}
+            meters = {name: meter for name, meter in found.items() if meter}
             _warn_of_other_meters(path, data, meters.values(), diagnostics)
             replaced = []
             for name, meter in meters.items():
@@ -224,7 +231,8 @@ def _warn_of_other_meters(
             path.name,
             f"has readings of {format_names(others)}, which are not billed because no member has "
             "such a meter",
-            "name a meter after its bus or in members.csv, and list a member without a process in "
-            "hosted_members; the substation's meter belongs in inputs/substation*",
+            "name a meter after its bus or metering point or in members.csv, and list a member "
+            "without a process in hosted_members; the substation's meter belongs in "
+            "inputs/substation*",
         )
         diagnostics.warnings.append(warning)

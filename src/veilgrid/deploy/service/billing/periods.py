@@ -38,6 +38,7 @@ from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.machine import NodeId
+from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.reader import Diagnostics
 
 MISSED_DAYS_MAX: Final = 7
@@ -156,7 +157,10 @@ def make_bill_job(
         # A new party takes the place of a former one, and so its shares of the stored inputs.
         newcomers = (party for party in keys if party not in job.parties)
         parties = [party if party in keys else next(newcomers) for party in job.parties]
-    terms = replace(with_credit(job.terms, log), party_keys=tuple(keys[party] for party in parties))
+    # A credit adds a number to each input, and the inputs of earlier slots stay in force.
+    is_fixed = previous and job.terms.flexibility_price is None
+    terms = job.terms if is_fixed else with_credit(job.terms, log)
+    terms = replace(terms, party_keys=tuple(keys[party] for party in parties))
     return replace(job, terms=terms, parties=tuple(parties), operator=charter.operator.node)
 
 
@@ -183,7 +187,13 @@ def _first_job(log: LogState, directory: Directory, period: Period) -> BillJob:
         end = (begin := interval_at(horizon, axis)) + axis.interval_count
         for account in _accounts_on(log, directory, day, contracts.absent if contracts else ()):
             row = latest.get(account.bus)
-            if row is not None and spans[row][0] == account:
+            # Earlier releases billed a member from its first day to its last.
+            is_early = str(day) <= log.founded_day
+            if (
+                row is not None
+                and spans[row][0] == account
+                and (spans[row][2] == begin or is_early)
+            ):
                 spans[row] = account, spans[row][1], end
             else:
                 latest[account.bus] = len(spans)
@@ -201,9 +211,21 @@ def _first_job(log: LogState, directory: Directory, period: Period) -> BillJob:
     )
     is_partial = charter.deployment.partial_meter_files
     job = BillJob(terms=terms, accounts=accounts, allows_partial_files=is_partial)
-    job = with_contracts(charter, job, diagnostics)
+    job = _with_admissions(log, with_contracts(charter, job, diagnostics))
     late = tuple(str(d) for d, own in days.items() if own.problem and str(d) >= log.founded_day)
     return replace(job, estimated_days=late, warnings=tuple(diagnostics.warnings))
+
+
+def _with_admissions(log: LogState, job: BillJob) -> BillJob:
+    """Add each member's power, and its metering point unless a contract names that meter."""
+    named, accounts = {fold_name(job.meter_name(c)) for c in job.terms.connections()}, {}
+    for name, account in job.accounts.items():
+        if member := log.members.get(account.node):
+            join = member.join
+            is_usable = len(join.buses) == 1 and fold_name(join.metering_point) not in named
+            point = join.metering_point if is_usable else ""
+            accounts[name] = replace(account, metering_point=point, power_kw=join.power_kw or None)
+    return replace(job, accounts=job.accounts | accounts)
 
 
 def _by_name(accounts: Sequence[Account]) -> dict[str, Account]:

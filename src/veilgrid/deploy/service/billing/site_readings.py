@@ -8,6 +8,7 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
+from veilgrid.billing.program import is_within_range
 from veilgrid.billing.totals import MeterSeries
 from veilgrid.deploy.service.billing.bill_messages import BillJob
 from veilgrid.deploy.service.billing.periods import day_horizons, interval_at
@@ -42,14 +43,29 @@ def load_local_readings(
 ) -> dict[str, MeterSeries]:
     """Return the readings that this process submits, by connection, with estimates in their gaps.
 
-    A connection without any readings is left out.
+    A connection without any readings is left out. If the parties would reject its whole period for
+    some readings beyond its power, these count as gaps, and ``diagnostics`` gets an error.
     """
     terms, series = job.terms, dict[str, MeterSeries]()
     own = read_own_meters(settings, job, diagnostics)
     for connection, is_billed in zip(terms.connections(), terms.connection_mask(), strict=True):
-        if connection.name in own:
-            filled = fill_directions(terms, *own[connection.name], is_billed)
-            series |= {} if filled is None else {connection.name: filled}
+        if connection.name not in own:
+            continue
+        readings_kwh, is_estimate = own[connection.name]
+        filled = fill_directions(terms, readings_kwh, is_estimate, is_billed)
+        power_kw = min(job.account_of(connection).power_kw or np.inf, terms.power_max_kw)
+        if filled is not None and not is_within_range(terms, filled, power_kw):
+            is_excess = (readings_kwh > power_kw * terms.horizon.hours).any(axis=0) & is_billed
+            first = terms.horizon.local_time(int(is_excess.argmax()))
+            diagnostics.add_error(
+                connection.name,
+                f"{is_excess.sum()} readings from {first:%Y-%m-%d %H:%M} on exceed the "
+                f"connection's {power_kw:g} kW",
+                "check the meter's unit; the grid operator's files can correct the bill",
+            )
+            readings_kwh = np.where(is_excess, np.nan, readings_kwh)
+            filled = fill_directions(terms, readings_kwh, is_estimate, is_billed)
+        series |= {} if filled is None else {connection.name: filled}
     for member in terms.members if terms.flexibility_price is not None else ():
         if name := next((n for n in job.connections_of(member.name) if n in series), None):
             span_s = (terms.horizon.local_time(t).timestamp() for t in (member.first, member.end))
@@ -75,7 +91,9 @@ def read_own_meters(
             continue
         # The live readings are those of the whole bus, so they cannot stand for one of its meters.
         bus = account.bus if connection.name == member else ""
-        names[connection.name] = [job.meter_name(connection), *filter(None, [bus])]
+        names[connection.name] = [
+            *filter(None, (job.meter_name(connection), job.metering_point(connection), bus))
+        ]
         net_kwh = (
             recorded.get((GRID_TABLE, bus), np.full(count, np.nan)) * 1e3 * terms.horizon.hours
         )

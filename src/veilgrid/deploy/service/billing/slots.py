@@ -3,8 +3,8 @@
 1. When a slot is due, the parties vote for its terms.
 2. Sites and the operator send their inputs to the parties, and submit the header to the log with
    the receipts of ``n - t`` parties. An honest party therefore holds each ordered input.
-3. The parties close the slot. A process's last ordered input stays in force for later slots, so
-   nobody can leave a member out of a correction.
+3. The parties close the slot. An input stays in force for later slots until its sender replaces it
+   by one of all its billed members, so nobody can leave a member out of a correction or block one.
 4. If an input or a price has changed, the parties compute, and vote for the digest of one result.
 """
 
@@ -63,12 +63,14 @@ def session_of(slot: BillSlot) -> bytes:
 
 
 def is_group_large_enough(job: BillJob, members: Collection[str]) -> bool:
-    """Return whether enough members have readings. Hosted ones cannot hide the others."""
-    own = [name for name, account in job.accounts.items() if not is_run_by_operator(account.node)]
-    return all(
-        sum(name in members for name in group) >= min(GROUP_SIZE_MIN, len(group))
-        for group in (own, job.accounts)
-    )
+    """Return whether enough members have readings.
+
+    Hosted ones cannot hide the others, and neither can several accounts of one process.
+    """
+    own = {a.node for a in job.accounts.values() if not is_run_by_operator(a.node)}
+    present = own & {job.accounts[name].node for name in members}
+    counts = (len(present), len(own)), (len(members), len(job.accounts))
+    return all(count >= min(GROUP_SIZE_MIN, total) for count, total in counts)
 
 
 def exposed_members(job: BillJob, supplied: Collection[str]) -> list[str]:
@@ -137,8 +139,13 @@ class SlotState:
         """The number of the period's earlier bills."""
         if self.billed:
             return self.billed.revision + 1
-        counts = (header.claims.earlier_count for header in self.headers.values())
-        return max(counts, default=0) if self.may_predate_log else 0
+        if not self.may_predate_log:
+            return 0
+        counts = sorted([0, *(header.claims.earlier_count for header in self.headers.values())])
+        if operator := self.headers.get(self.job.operator):
+            # Its archive is the complete one, so one member's claim does not count against it.
+            return max(operator.claims.earlier_count, counts[-2])
+        return counts[-1]
 
     @cached_property
     def lost(self) -> list[str]:
@@ -223,8 +230,12 @@ def read_slots(log: LogState, period: Period) -> list[SlotState]:
             else msgspec.msgpack.decode(encoded, type=BillJob)
         )
         headers = dict(last.headers) if last and len(last.job.parties) == len(job.parties) else {}
+        billed = last and (last if last.is_billed else last.billed)
+        sources = billed.sources if billed else {}
         for node, payload in topic.submissions.items():
-            if header := _certified_header(slot, job, node, payload):
+            needed = {name for name, source in sources.items() if source.node == node}
+            header = _certified_header(slot, job, node, payload)
+            if header and needed.issubset(header.claims.members):
                 headers[node] = header
         state = SlotState(
             slot=slot,
@@ -234,11 +245,16 @@ def read_slots(log: LogState, period: Period) -> list[SlotState]:
             is_closed=topic.is_closed,
             result=log.decided(topic.topic),
             tried=last and (last if last.result is not None else last.tried),
-            billed=last and (last if last.is_billed else last.billed),
+            billed=billed,
             may_predate_log=str(period.end) <= log.founded_day,
         )
         states.append(state)
     return states
+
+
+def _topic_keys(period: Period) -> list[str]:
+    slots = [BillSlot(period.label, index) for index in range(SLOT_COUNT)]
+    return [topic(slot).key for slot in slots for topic in (terms_topic, bill_topic)]
 
 
 def _certified_header(
@@ -269,6 +285,7 @@ class BillingService(Service, ABC):
         self._due_s, self._advanced_s = math.inf, -math.inf
         self._seen: object = None
         self._slots: dict[str, tuple[object, list[SlotState]]] = {}
+        self._recent: tuple[object, list[tuple[Period, list[str]]]] = None, []
 
     @property
     def patience_s(self) -> float:
@@ -314,9 +331,10 @@ class BillingService(Service, ABC):
         self._due_s, self._advanced_s, periods = math.inf, now_s, []
         today = date.fromisoformat(log.day_at(now_s))
         first, known, self._slots = first_billed_day(log, self.directory, today), self._slots, {}
-        for period in recent_periods(log, today):
-            slots = [BillSlot(period.label, index) for index in range(SLOT_COUNT)]
-            keys = [topic(slot).key for slot in slots for topic in (terms_topic, bill_topic)]
+        if self._recent[0] != (today, log.charters):
+            recent = [(period, _topic_keys(period)) for period in recent_periods(log, today)]
+            self._recent = (today, log.charters), recent
+        for period, keys in self._recent[1]:
             facts = [(log.topics.get(key), log.decisions.get(key)) for key in keys]
             old_facts, states = known.get(period.label, (None, []))
             states = states if facts == old_facts else read_slots(log, period)

@@ -57,6 +57,12 @@ class Supply:
     is_changed: bool = False
     warnings: tuple[Finding, ...] = ()
 
+    @classmethod
+    def of_invalid_files(cls) -> "Supply":
+        """Return the supply without readings that tells everybody why there are none."""
+        problem = "no file has been used, because one of them is invalid"
+        return cls(warnings=(UnusedReadings(METER_FILES_FOLDER, problem, "repair or remove it"),))
+
     @property
     def unused(self) -> list[Finding]:
         """The warnings that name readings which are not billed."""
@@ -76,12 +82,14 @@ def plan_supply(job: BillJob, files: MeterFiles, billed: Mapping[str, SuppliedMe
     """
     terms, diagnostics = job.terms, Diagnostics()
     connections = terms.connections()
-    read = files.read(terms.horizon, [*map(job.meter_name, connections)], diagnostics)
+    names = {c: job.metering_point(c) or job.meter_name(c) for c in connections}
+    fallbacks = {name: job.meter_name(c) for c, name in names.items() if job.metering_point(c)}
+    read = files.read(terms.horizon, dict.fromkeys(names.values()), diagnostics, fallbacks)
     meters: dict[str, dict[str, SuppliedMeter]] = {}
     unbilled: dict[str, NDArray[np.bool_]] = {}
     coverage: dict[str, float] = {}
     for connection, is_billed in zip(connections, terms.connection_mask(), strict=True):
-        member, name = terms.members[connection.member].name, job.meter_name(connection)
+        member, name = terms.members[connection.member].name, names[connection]
         meter = _merge(billed.get(connection.name), read.get(name), is_billed)
         is_known = ~_gaps(meter)[is_billed]
         coverage[member] = min(coverage.get(member, 1.0), float(is_known.mean()))
