@@ -41,13 +41,12 @@ def test_it_corrects_its_closed_bill_and_bills_the_week_of_the_upgrade(tmp_path)
     for row, name in enumerate(BUSES):
         old, (new,) = first.statements[row], street.bills(WEEK, name)[-1].statements
         assert corrected.statements[row].previous_cents == old.total_cents
-        deducted = 0 if name == "dora" else old.total_cents
-        assert (new.number, new.previous_cents) == (f"{old.number}-C1", deducted)
+        assert (new.number, new.previous_cents) == (f"{old.number}-C1", old.total_cents)
         assert new.total_cents == corrected.statements[row].total_cents
         totals = new.totals.drawn, new.totals.fed_in, new.totals.received, new.totals.supplied
         np.testing.assert_allclose(np.array(totals) / 1e6, expected[row, :4], atol=2e-6, rtol=0)
     (doras,) = street.bills(WEEK, "dora")  # She has never received the estimate.
-    assert "the amount billed before has not been deducted" in str(doras.remarks)
+    assert "the amount that the operator states is deducted" in str(doras.remarks)
     assert all(path.read_bytes() == content for path, content in closed.items())
 
     (bill,) = street.bills(NEXT_WEEK)
