@@ -58,14 +58,15 @@ def test_a_hosts_folder_requests_as_its_source_and_shows_when_a_statement_is_due
 
 def test_an_outsider_can_check_a_record_and_one_party_cannot_forge_it(street, tmp_path):
     request = Request("command", street.clock() - 900, street.clock(), 16.0)
-    topic, record = record_topic(street.state(), request), DeliveryRecord(request, 4, 5, 15.0, 8.0)
+    topic, record = record_topic(street.state(), request), DeliveryRecord(request, 4, 5, 19.0, 8.0)
     true = msgspec.msgpack.encode(record)
     false = msgspec.msgpack.encode(msgspec.structs.replace(record, shifted_kw=80.0))
     for party, value in (("party-1", false), ("party-2", true), ("party-3", true)):
         street.execute(party, Report(topic, value), 2)
     log_id = json.loads(run("export", tmp_path, file := tmp_path / "proof", "--json"))["log_id"]
     assert json.loads(run("verify", file, log_id, "--json"))["records"] == [record.to_dict()]
-    assert "4 of 5 site processes was 15 kW, and 2.0 kWh" in run("verify", file, log_id)
+    text = "4 of 5 site processes was 19 kW, which misses it by 3 kW. They shifted 2.0 kWh"
+    assert text in run("verify", file, log_id)
     with pytest.raises(InputError, match="name a new file"):
         run("export", tmp_path, file)
     with pytest.raises(SetupError, match="another community"):

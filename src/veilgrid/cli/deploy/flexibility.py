@@ -186,10 +186,11 @@ def _time(time_s: float, zone: ZoneInfo) -> str:
 
 
 def _describe_record(record: dict[str, Any], zone: ZoneInfo) -> str:
+    verdict = f"misses it by {kw:g} kW" if (kw := record["shortfall_kw"]) else "is within it"
     return (
-        f"Ended: {_describe(record, zone)}; the mean import of {record['member_count']} of "
-        f"{record['group_size']} site processes was {record['exchange_kw']:g} kW, and "
-        f"{record['shifted_kwh']:.1f} kWh were shifted."
+        f"Ended: {_describe(record, zone)}. The mean import of {record['member_count']} of "
+        f"{record['group_size']} site processes was {record['exchange_kw']:g} kW, which {verdict}. "
+        f"They shifted {record['shifted_kwh']:.1f} kWh, which the period's bill will price."
     )
 
 
