@@ -3,6 +3,7 @@
 import os
 import re
 import shutil
+import socket
 import subprocess
 import tarfile
 import time
@@ -25,7 +26,7 @@ from veilgrid.deploy.service.founding import founding_record
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import read_settings
 from veilgrid.deploy.state import JOURNALS, MemoryDisk
-from veilgrid.errors import InputError
+from veilgrid.errors import InputError, SetupError
 from veilgrid.machine import START, TimerFired
 from veilgrid.pki import Authority, validity_of
 
@@ -202,6 +203,28 @@ def test_the_unit_warns_of_a_program_that_its_user_cannot_reach(
     assert (
         (tmp_path / "veilgrid.service").read_text().startswith("# The user veilgrid cannot enter")
     )
+
+
+def test_a_households_service_is_its_own_and_runs_although_the_pages_port_is_taken(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    Community(tmp_path)
+    folder, started = tmp_path / "anna", []
+    owner = os.getuid() or 1234
+    os.chown(folder, owner, -1)
+    write_services(folder, ["anna-site"], folder)
+    unit = (folder / "veilgrid.service").read_text()
+    assert f"\nUser={owner}\nExecStart=" in unit
+    assert f' home "{folder}"\n' in unit
+    assert not re.search("useradd|RemoveIPC", unit)
+    monkeypatch.setattr("veilgrid.cli.home.node", lambda config, **_: started.append(config))
+    monkeypatch.setattr("signal.signal", lambda *_: None)
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        assert "runs without its page" in veilgrid("home", folder, "--port", port)
+        with pytest.raises(SetupError, match="choose another --port"):
+            veilgrid("home", tmp_path / "new", "--port", port)
+    assert started == [folder / "nodes" / "anna-site.toml"]
 
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd is not installed")

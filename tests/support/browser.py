@@ -176,7 +176,7 @@ class Householder:
         self.user.follow("Set", "[@value='departure']")
 
     def allow_control(
-        self, setpoint: Sequence[str], normal: Sequence[str], **car: Sequence[str]
+        self, setpoint: Sequence[str], normal: Sequence[str], /, **car: Sequence[str]
     ) -> None:
         self.user.follow("Set up devices")
         roles = {"battery.setpoint": setpoint, "battery.normal": normal}

@@ -12,6 +12,8 @@ from tests.support.connector_mocks import Clock, HomeAssistantMock
 from tests.support.web_client import TOKEN, Browser, application
 from veilgrid.control.flexibility.terms import DURATIONS_S
 from veilgrid.deploy.connectors.connection import load_connection
+from veilgrid.deploy.log.folder import log_id
+from veilgrid.deploy.members.descriptions import community_id
 from veilgrid.deploy.members.host import Host
 from veilgrid.deploy.service.flexibility.status import FirmStatement, OperatorView
 from veilgrid.deploy.state import FLEXIBILITY
@@ -68,6 +70,7 @@ def test_a_household_is_invited_joins_and_is_approved_on_the_pages(community):
     parties = step(action="preview", invitation=f"veilgrid join h --invitation {wrapped} --up\nBye")
     for party in community.state().charters[0].charter.parties:
         assert party.verify_key[:32] in parties
+    assert community_id(log_id(Host.open(community.dso).main)) in parties
     assert "2 organisations have to approve" in parties
     assert not list(folder.iterdir())
     (shown,) = re.findall(r'name="community" value="(\w+)"', pages[-1].text)
@@ -111,6 +114,8 @@ def check_second_approval(community, member: Browser) -> None:
     community.start("home-2")
     assert "Your membership awaits approval" in text(member.get("/member"))
     assert 'value="home-2"' not in dashboard(community.dso).get("/administration").text
+    identity = community_id(log_id(Host.open(community.dso).main))
+    assert f"The community's ID: {identity}" in text(member.get("/member"))
     party = dashboard(community.home / "coop")
     waiting = party.get("/")
     assert member.get("/api/member").json()["home"]["key"] in text(waiting)

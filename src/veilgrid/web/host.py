@@ -19,7 +19,7 @@ import msgspec
 from veilgrid.billing.archive import ClosedBill, load_revisions
 from veilgrid.deploy.daily.calendar import horizon_on
 from veilgrid.deploy.gate_closure import current_run, next_run
-from veilgrid.deploy.log.folder import read_state
+from veilgrid.deploy.log.folder import log_id, read_state
 from veilgrid.deploy.log.view import LogState
 from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.state import LOG_BASE
@@ -185,6 +185,13 @@ class HostFiles:
             return None
         folder = process.state.path(LOG_BASE).parent
         return self.read_folder(folder, "log", lambda _: read_state(process))
+
+    def log_id(self, process: Settings) -> bytes:
+        """Return the digest that identifies a process's log; empty if it has none."""
+        if not process.state.exists(LOG_BASE):
+            return b""
+        folder = process.state.path(LOG_BASE).parent
+        return self.read_folder(folder, "log ID", lambda _: log_id(process)) or b""
 
     def decode(self, path: Path, kind: type[T]) -> T | None:
         """Read a JSON file of a known type."""

@@ -101,6 +101,8 @@ class SiteDay(msgspec.Struct, frozen=True, kw_only=True):
         The community's marginal price at the site, or empty if the plan has none.
     cost, saving
         The planned payment plus the devices' own costs, and the saving against planning alone.
+    device_cost
+        The devices' own costs, which the operator does not see.
     is_fallback
         Whether the devices follow the site's own rules instead of an agreed plan.
     """
@@ -111,6 +113,7 @@ class SiteDay(msgspec.Struct, frozen=True, kw_only=True):
     devices: list[Flow]
     price_per_kwh: list[float]
     cost: float | None
+    device_cost: float
     saving: float | None
     is_fallback: bool
 
@@ -393,6 +396,7 @@ def _site_day(plan: _Plan, now_s: float, states: Mapping[str, DeviceState]) -> S
         ],
         price_per_kwh=[round(price / 1000, 6) for price in site.price],
         cost=None if site.payment is None or site.cost is None else site.payment + site.cost,
+        device_cost=site.cost or 0.0,
         saving=site.saving,
         is_fallback=site.fallback,
     )

@@ -12,6 +12,7 @@ from veilgrid.deploy.connectors.connection import SYSTEM_NAMES, load_connection,
 from veilgrid.deploy.devices.wishes import Wishes, is_home_battery, load_wishes
 from veilgrid.deploy.members.descriptions import (
     Description,
+    community_id,
     fingerprint,
     trust_notice,
     upcoming_changes,
@@ -119,6 +120,8 @@ class HomeView(msgspec.Struct, frozen=True, kw_only=True):
         False while the member's request to join lacks approvals.
     key
         The fingerprint of the member's key, which approving organisations compare.
+    community_id
+        Identifies the community's log; empty without one.
     """
 
     grid_kw: float | None
@@ -135,6 +138,7 @@ class HomeView(msgspec.Struct, frozen=True, kw_only=True):
     first_day: str
     is_admitted: bool
     key: str
+    community_id: str
 
 
 def connector_state(
@@ -198,6 +202,7 @@ def home_view(
         first_day=membership.first_day if membership and membership.first_day > today else "",
         is_admitted=log is None or process.me.node in log.processes(),
         key=fingerprint(process.me.verify_key),
+        community_id=community_id(host.log_id(process)),
     )
 
 

@@ -27,7 +27,7 @@ from veilgrid.deploy.connectors.member_devices import (
 )
 from veilgrid.deploy.devices.readings import GRID
 from veilgrid.deploy.members.add_device import add_device
-from veilgrid.deploy.members.descriptions import fingerprint
+from veilgrid.deploy.members.descriptions import fingerprint, risky_rules
 from veilgrid.deploy.members.invitations import MemberInvitation, decode_invitation
 from veilgrid.deploy.members.join import join_with_invitation, preview_invitation
 from veilgrid.deploy.service_files import write_services
@@ -108,7 +108,8 @@ def _join(request: Request, home: Home, form: FormData) -> Response:
         home.invitation = None
         invitation = _find_invitation(text_of(form, "invitation"))
         preview, home.invitation = preview_invitation(invitation), invitation
-        return _render(request, "parties", preview=preview, fingerprint=fingerprint)
+        risks = risky_rules(preview.state.charters[-1].charter.deployment)
+        return _render(request, "parties", preview=preview, risks=risks, fingerprint=fingerprint)
     if text_of(form, "community") != home.invitation.operator_key.hex():
         raise InputError([Finding("", "Another invitation has been pasted since. Start again.")])
     nodes = [entry.node for entry in join_with_invitation(home.folder, home.invitation).entries]
