@@ -36,7 +36,7 @@ nav:
       - Meter files: docs/meter-files.md
       - Invoices: docs/invoices.md
       - Flexibility: docs/flexibility.md
-      - Hosts and monitoring: docs/deploy.md
+      - Deployment reference: docs/deploy.md
       - Containers: docs/containers.md
   - For analysts:
       - Guide: docs/guide.md
@@ -60,6 +60,7 @@ nav:
       - Masked: docs/protocols/masked.md
       - MPC: docs/protocols/mpc.md
       - Private analytics: docs/protocols/analytics.md
+      - Committee clients: docs/protocols/committee-client.md
       - Community log: docs/protocols/log.md
       - Ledger: docs/protocols/ledger.md
       - Attestation: docs/protocols/attestation.md

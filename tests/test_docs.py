@@ -26,7 +26,8 @@ SOURCE = ROOT / "src" / "veilgrid"
 PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]
 BLOCK = re.compile(r"^```python\n(.*?)^```", re.DOTALL | re.MULTILINE)
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
-OPTION = re.compile(r"`(--[a-z-]+)")
+OPTION = re.compile(r"[` ](--[a-z][a-z-]+)")
+OTHER_PROGRAMS_OPTIONS = ("--map-root-user", "--net", "--exclude")
 
 
 def _name(page: Path) -> str:
@@ -103,17 +104,33 @@ def _documented(transform: Callable[[str], str] = str) -> dict[str, str]:
 
 
 def test_the_page_on_the_command_line_has_every_verb_with_every_option() -> None:
-    """The completed page has each command's options, and no row for one that does not exist."""
+    """The completed page has each command's options, and its source repeats no table of them."""
     source = {verb.strip(): section for verb, section in _documented().items()}
     completed = {verb.strip(): section for verb, section in _documented(complete_page).items()}
     assert set(source) == {name for name, _ in _commands()}
     for name, command in _commands():
         options = [p for p in command.params if isinstance(p, click.Option) and not p.hidden]
-        names = {text for option in options for text in (*option.opts, *option.secondary_opts)}
-        first_cells = re.findall(r"^\| (`--.*?) \|", source[name], flags=re.MULTILINE)
-        assert set(OPTION.findall(" ".join(first_cells))) <= names, name
+        assert "| `--" not in source[name], name
         missing = {option.opts[0] for option in options if option.opts[0] not in completed[name]}
         assert missing <= {"--json", "--seed"}, name
+
+
+def test_the_pages_of_users_name_only_options_that_exist() -> None:
+    options = [option for _, command in _commands() for option in command.params]
+    names = {text for option in options for text in (*option.opts, *option.secondary_opts)}
+    for page in ("README.md", "docs/cli.md", "docs/deploy.md", "docs/guide.md", "docs/operator.md"):
+        named = set(OPTION.findall((ROOT / page).read_text("utf-8")))
+        assert named - names <= {"--help", *OTHER_PROGRAMS_OPTIONS}, page
+
+
+def test_the_operators_troubleshooting_table_quotes_real_messages() -> None:
+    table = (ROOT / "docs" / "operator.md").read_text("utf-8").partition("## If something")[2]
+    quoted = re.findall(r"^\| \*([^*]+)\* \|", table, flags=re.MULTILINE)
+    files = [*(SOURCE / "deploy").rglob("*.py"), *(SOURCE / "runtime").rglob("*.py")]
+    code = "".join(path.read_text("utf-8") for path in files)
+    messages = re.sub(r'"\n\s+f?"', "", code)  # Join the lines of wrapped strings.
+    assert len(quoted) > 5
+    assert [text for text in quoted if text not in messages] == []
 
 
 def test_the_site_builds_without_a_broken_link_or_anchor(tmp_path: Path) -> None:

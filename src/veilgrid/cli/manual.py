@@ -16,9 +16,9 @@ from veilgrid.errors import Finding, InputError, invariant
 
 _COMMAND_SECTION: Final = re.compile(r"^(?=## `veilgrid )", re.MULTILINE)
 _COMMAND_WORDS: Final = re.compile(r"## `veilgrid ((?:[a-z ]|\b-\b)+)")
-_OPTION_TABLE: Final = re.compile(r"^\| option \| meaning \|\n(?:\|.*\n)+", re.MULTILINE)
 _SETTINGS_MARKER: Final = re.compile(r"<!-- settings: ([\w.]+):(\w+) -->\n")
 _ATTRIBUTE: Final = re.compile(r"^(\w+(?:, \w+)*)(?: : .*)?\n((?: {4}.*\n?)+)", re.MULTILINE)
+_CITATION: Final = re.compile(r"\[([a-z]+) (\d+)\]")
 _SHARED_OPTIONS: Final = ("--json", "--seed")
 """The introduction of the command reference describes these once."""
 
@@ -37,26 +37,21 @@ def complete_page(text: str) -> str:
 
 
 def _add_options(section: str) -> str:
-    """Tabulate a command's options. A row that the page has itself replaces the help text."""
+    """Insert the table of a command's options after the first paragraph of its section."""
     command: Any = cli
     for word in _COMMAND_WORDS.findall(section)[0].split():
         command = command.get_command(click.Context(command), word)
-    table = _OPTION_TABLE.search(section)
-    written = table.group().splitlines()[2:] if table else []
-    rows: dict[str, None] = {}
-    for option in command.params:
-        if isinstance(option, click.Option) and not option.hidden:
-            name = max(option.opts, key=len)
-            own = [row for row in written if re.search(f"`{name}[` ]", row.split(" | ")[0])]
-            if own or name not in _SHARED_OPTIONS:
-                rows[own[0] if own else _option_row(command, option)] = None
+    options = [item for item in command.params if isinstance(item, click.Option)]
+    rows = [
+        _option_row(command, option)
+        for option in options
+        if not option.hidden and option.opts[0] not in _SHARED_OPTIONS
+    ]
     if not rows:
         return section
-    generated = "\n".join(["| option | meaning |", "|---|---|", *rows, ""])
-    if table:
-        return section[: table.start()] + generated + section[table.end() :]
+    table = "\n".join(["| option | meaning |", "|---|---|", *rows])
     heading, summary, *rest = section.rstrip().split("\n\n")
-    return "\n\n".join([heading, summary, generated.rstrip(), *rest]) + "\n\n"
+    return "\n\n".join([heading, summary, table, *rest]) + "\n\n"
 
 
 def _option_row(command: click.Command, option: click.Option) -> str:
@@ -74,8 +69,11 @@ def _settings_table(module: str, name: str) -> str:
     for names, meaning in _ATTRIBUTE.findall(attributes):
         group = [fields.pop(attribute) for attribute in names.split(", ")]
         keys = ", ".join(f"`{field.encode_name}`" for field in group)
-        defaults = ", ".join(map(_default_text, group))
-        rows.append(f"| {keys} | {defaults} | {' '.join(meaning.replace('``', '`').split())} |")
+        defaults = list(map(_default_text, group))
+        default = ", ".join(defaults) if len(set(defaults)) > 1 else defaults[0]
+        meaning = " ".join(meaning.replace("``", "`").split())
+        meaning = _CITATION.sub(r"([\1, section \2](protocols/\1.md))", meaning)
+        rows.append(f"| {keys} | {default} | {meaning} |")
     invariant(not fields, f"{name} does not document {', '.join(fields)}")
     return "\n".join([*rows, ""])
 

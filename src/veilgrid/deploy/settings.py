@@ -145,7 +145,8 @@ class NodeFile(msgspec.Struct, frozen=True, kw_only=True):
         Whether ``NODE.seed`` and ``NODE.journal-key`` are sealed (encrypted at rest), and
         ``NODE.key`` is encrypted, under that root [attestation 6].
     status
-        The ``HOST:PORT`` that serves ``/health`` and ``/metrics``; empty for none.
+        The ``HOST:PORT`` that serves ``/health`` and ``/metrics``; empty for none. ``init`` and
+        ``join`` write 127.0.0.1 and the process's port plus 1000, or a nearby port if it has none.
     hardware
         The interface through which this node obtains hardware evidence [attestation 9].
     mqtt
