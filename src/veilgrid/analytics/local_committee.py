@@ -1,9 +1,7 @@
 """Run a query on a committee whose parties are all on this machine.
 
-A *round* is one execution of a query on one set of inputs. A *layout* defines the named parts of a
-client's input vector and the constraints that the parties check on shares. A *gateway* submits the
-inputs of many meters (*sources*) in one message, and a party's *mailbox* collects the input shares
-that it receives.
+A *gateway* submits the inputs of many meters (*sources*) in one message, and a party's *mailbox*
+collects the input shares that it receives.
 """
 
 from collections.abc import Callable, Mapping

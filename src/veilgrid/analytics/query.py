@@ -3,11 +3,6 @@
 Every query runs the same program: the parties agree on the inputs, validate them against a layout,
 and evaluate a function on the valid ones. A :class:`QueryRound` supplies the layout and the
 function. A :class:`Query` adds what is needed to repeat it in every interval.
-
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. A *layout* defines the named parts of a client's input vector and the
-constraints that the parties check on shares. A party's *mailbox* collects the input shares that it
-receives.
 """
 
 from collections.abc import Mapping

@@ -1,1 +1,4 @@
-"""Benchmarks. Only the `bench` command imports this package."""
+"""Benchmarks. Only the `bench` command imports this package.
+
+Each benchmark uses the terms of the package that it measures.
+"""

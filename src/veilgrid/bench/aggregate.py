@@ -1,10 +1,8 @@
 """The ``aggregate`` benchmark: weighted robust statistics on a committee of processes.
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. In a result row, ``what`` is the label, ``ours`` is the measurement, and
-``peer`` is that of the reference. *Intake* is the creation and receipt of the sources' messages.
-The labels are stable identifiers, in which ``figure`` means the aggregate; ``labels.py`` has their
-printed form.
+In a result row, ``what`` is the label, ``ours`` is the measurement, and ``peer`` is that of the
+reference. *Intake* is the creation and receipt of the sources' messages. The labels are stable
+identifiers, in which ``figure`` means the aggregate; ``labels.py`` has their printed form.
 
 A *flat* aggregation uses one committee for all sources. A regional one first aggregates each
 region, in cleartext at its edge *gateway* or by a small committee. A party's *mailbox* collects its

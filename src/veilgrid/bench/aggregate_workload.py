@@ -4,10 +4,8 @@ Readings are generated from a public seed and placed at the parties as shares. I
 validation and the computation are those of a real round. Receiving the sources' messages happens
 before the deadline and is not measured.
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. A party's *mailbox* collects its input shares. The stages of a round are key
-agreement (``keys``), input validation (``check``) and the computation of the aggregate
-(``figure``).
+The stages of a round are key agreement (``keys``), input validation (``check``) and the computation
+of the aggregate (``figure``).
 """
 
 from collections.abc import Mapping

@@ -1,8 +1,7 @@
 """The ``dispatch`` benchmark: time, memory and cost of the schemes against central planning.
 
-A *site* is the load and devices of one bus, and a *scheme* is a method of coordinating the sites'
-day-ahead plans. In a result row, ``what`` is the label, ``ours`` is the measurement, and ``peer``
-is that of the reference.
+In a result row, ``what`` is the label, ``ours`` is the measurement, and ``peer`` is that of the
+reference.
 """
 
 import json

@@ -1,7 +1,6 @@
 """The ``capacity`` and ``market`` benchmarks, run on a committee of processes.
 
-A *round* is one execution of the query. In a result row, ``ours`` is the time on shares and
-``peer`` the time in cleartext.
+In a result row, ``ours`` is the time on shares and ``peer`` the time in cleartext.
 """
 
 from typing import Any, Final

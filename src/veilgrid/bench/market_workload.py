@@ -4,9 +4,7 @@ Inputs are generated from a public seed and placed at the parties as shares. Inp
 validation and the computation are those of a real round. Receiving the clients' messages happens
 earlier and is not measured.
 
-A *round* is one execution of the market or capacity query. A *layout* defines the named parts of a
-client's input vector and the constraints that the parties check on shares. A party's *mailbox*
-collects its input shares.
+A *round* is one execution of the market or capacity query.
 """
 
 import hashlib

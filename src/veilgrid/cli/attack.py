@@ -1,10 +1,9 @@
 """``veilgrid attack``: run an attack against a scheme and report its outcome.
 
-A *scheme* is a method of planning the dispatch of all *sites*, each of which is the loads and
-devices at one bus. Under ``masked``, third parties solve randomly transformed ADMM subproblems.
-Under ``sealed``, the ADMM coordinator runs in secure multi-party computation (MPC). A `Day` is the
-dispatch problem of one scenario, a *case* is a kind of attack, and a site's *bid* is the device and
-cost data that it declares.
+Under ``masked``, third parties solve randomly transformed ADMM subproblems. Under ``sealed``, the
+ADMM coordinator runs in secure multi-party computation (MPC). A `Day` is the dispatch problem of
+one scenario, a *case* is a kind of attack, and a site's *bid* is the device and cost data that it
+declares.
 """
 
 import json

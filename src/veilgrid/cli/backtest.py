@@ -1,8 +1,6 @@
 """``veilgrid backtest``: replay recorded days with forecasts, real-time control and bills.
 
-A *scheme* is a method of planning the dispatch. Each member of the energy community owns one
-*site*, the loads and devices at one bus, and its cost ``alone`` is what it would pay without the
-community.
+A member's cost ``alone`` is what it would pay without the community.
 """
 
 import json

@@ -1,9 +1,7 @@
 """``veilgrid bench``: benchmarks against reference implementations (peers) in the same run.
 
 In a row of results, ``what`` names the case, ``ours`` is veilgrid's measurement, ``peer`` is that
-of the reference, and ``gap`` is the relative cost above the reference. A *scheme* is a method of
-planning the dispatch of all *sites*, each of which is the loads and devices at one bus; ``veilgrid
-run --help`` lists the schemes.
+of the reference, and ``gap`` is the relative cost above the reference.
 """
 
 import json

@@ -1,7 +1,6 @@
 """``veilgrid forecast``: write the forecast tables of a day from the meter history.
 
-A *scenario* is a folder of tables that describe a network, its devices, their time series and the
-prices. Both the input and the output are scenarios.
+Both the input and the output are scenarios.
 """
 
 import json

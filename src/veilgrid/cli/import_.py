@@ -1,7 +1,6 @@
 """``veilgrid import``: convert a SimBench or pandapower network into a scenario folder.
 
-A *scenario* is veilgrid's set of tables for a network, its devices and the prices. Its ``remarks``
-are warnings, and a `Finding` is one error or warning with its location.
+A scenario's ``remarks`` are warnings, and a `Finding` is one error or warning with its location.
 """
 
 import json

@@ -1,7 +1,4 @@
-"""``veilgrid new``: write a scenario folder, either an example or one from meter files.
-
-A *scenario* is a set of tables that describe a network, its devices and the prices of one day.
-"""
+"""``veilgrid new``: write a scenario folder, either an example or one from meter files."""
 
 import json
 from datetime import date, datetime, timedelta

@@ -1,8 +1,7 @@
 """``veilgrid run``: plan the dispatch of one day, or of consecutive days, on one network.
 
-A *scenario* holds the tables of one day, and its ``remarks`` are the warnings about them. A *site*
-is the loads and devices at one bus. A *scheme* is a method of coordinating the sites, and
-``coordination`` is its ADMM variant. A *target* is the results folder of one day.
+A scenario's ``remarks`` are the warnings about its tables, and ``coordination`` is a scheme's ADMM
+variant. A *target* is the results folder of one day.
 
 A *sealed* day is planned under secure multi-party computation (MPC). Its participants keep journals
 next to the results folder, from which ``--resume`` continues an interrupted run.

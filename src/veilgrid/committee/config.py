@@ -1,10 +1,7 @@
 """The shared configuration of a committee: its queries, sources and schedule.
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. A source's *tier* is its kind of operator (TSO, DSO, aggregator or
-household), which sets its base weight. In options, files and JSON, a query is called ``question``.
-A committee is a set of MPC parties, each run by an organisation, and has one unnamed query or
-several named ones.
+In options, files and JSON, a query is called ``question``. A committee is a set of MPC parties,
+each run by an organisation, and has one unnamed query or several named ones.
 """
 
 import tomllib

@@ -1,11 +1,10 @@
 """Validation of ``committee.toml``, which reports all errors at once.
 
-A *source* is a meter or device that submits a reading. A source's *tier* is its kind of operator
-(TSO, DSO, aggregator or household), which sets its base weight. In options, files and JSON, a query
-is called ``question``. The key ``learns`` enables reputation weights, and ``chances`` holds the
-probabilities of the failure scenarios. ``every_s`` is the length of an interval, ``window_s`` the
-time after it in which readings are accepted, and ``hold_s`` the time for which a reading is reused.
-``invitation`` is the public key of the credential file with which a source registers.
+In options, files and JSON, a query is called ``question``. The key ``learns`` enables reputation
+weights, and ``chances`` holds the probabilities of the failure scenarios. ``every_s`` is the length
+of an interval, ``window_s`` the time after it in which readings are accepted, and ``hold_s`` the
+time for which a reading is reused. ``invitation`` is the public key of the credential file with
+which a source registers.
 """
 
 import re

@@ -5,13 +5,10 @@ secret-shared and carry a MAC for each party. A
 :class:`~veilgrid.mpc.session.coordinator.RoundCoordinator` runs the rounds of one interval.
 Evidence against parties is carried over from one interval to the next.
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. The *members* of a round are the parties that compute it, and the
-coordinator's *call* starts it. Its *window* is the time in which it accepts readings. ``degree`` is
-the degree of the Shamir sharing, and thus the number of parties that may be corrupt. With
-``hold_s``, a reading is *held*: the parties reuse it in later rounds until it is replaced or
-expires. A source registers its keys with an *invitation*, which is a credential file, and each
-party confirms them with a signed *receipt*. The setting ``learns`` enables reputation weights.
+A round's *window* is the time in which it accepts readings. ``degree`` is the degree of the Shamir
+sharing, and thus the number of parties that may be corrupt. A source registers its keys with an
+*invitation*, which is a credential file, and each party confirms them with a signed *receipt*. The
+setting ``learns`` enables reputation weights.
 
 The coordinator is a state machine without I/O: it returns effects, of which ``Decide`` hands an
 outcome to the surrounding process. A *ticket* identifies the HTTP request that waits for a

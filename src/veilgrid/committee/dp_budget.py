@@ -5,9 +5,7 @@ numbers, and a party takes part in a round of each number at most once. Every nu
 charged, whichever parties compute it and whatever its outcome, and neither the coordinator nor a
 restart can add one.
 
-A *round* is one execution of a query on one set of inputs. ``degree`` is the degree of the Shamir
-sharing, and thus the number of parties that may be corrupt. The *members* of a round are the
-parties that compute it.
+``degree`` is the degree of the Shamir sharing, and thus the number of parties that may be corrupt.
 """
 
 from collections.abc import Iterable

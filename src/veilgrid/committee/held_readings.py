@@ -3,10 +3,8 @@
 A party carries its shares of a message, and their validation result, from one round to the next. It
 knows the time of each session, so nobody can make a reading count for longer than agreed.
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. Each round has its own MPC *session*, and a party's *mailbox* collects the
-input shares for it. The result lists a short hash of each new message, by which its source confirms
-that it was used.
+Each round has its own MPC *session*, and a party's *mailbox* collects the input shares for it. The
+result lists a short hash of each new message, by which its source confirms that it was used.
 """
 
 from collections.abc import Collection, Mapping

@@ -1,11 +1,8 @@
 """Messages, events and outcomes of the committee service, besides the rounds of [mpc 11].
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. The *members* of a round are the indices of the parties that compute it.
 ``degree`` is the degree of the Shamir sharing, and thus the number of parties that may be corrupt.
 An *outcome* is what a state machine reports to its process, and a *ticket* identifies the HTTP
-request that waits for a response. With ``hold_s``, a reading is *held*: the parties reuse it in
-later rounds until it is replaced or expires.
+request that waits for a response.
 """
 
 import msgspec

@@ -3,12 +3,8 @@
 The life cycle of rounds and the choice of the computing parties are delegated to
 :class:`~veilgrid.mpc.session.member.CommitteeMember`.
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. The *members* of a round are the parties that compute it, and the
-coordinator's *call* starts it. ``degree`` is the degree of the Shamir sharing, and thus the number
-of parties that may be corrupt. With ``hold_s``, a reading is *held*: the parties reuse it in later
-rounds until it is replaced or expires. A party's *mailbox* collects the input shares of a round. An
-*invitation* is the credential file with which a source registers its own keys, which include the
+``degree`` is the degree of the Shamir sharing, and thus the number of parties that may be corrupt.
+An *invitation* is the credential file with which a source registers its own keys, which include the
 *seeds* from which its input shares are expanded.
 
 The party is a state machine without I/O: it returns effects, of which ``Decide`` hands an outcome

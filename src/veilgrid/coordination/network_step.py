@@ -7,8 +7,7 @@ bound. Constraints enter the working set only when they are violated, and the st
 fixed active set [model 4].
 
 Here ``z`` are the *targets*, the coordinator's copies of the net demands, and ``w`` are the sites'
-*states*: net demand plus price divided by the ADMM penalty. A *row* is one constraint of
-:class:`Limits`.
+*states*: net demand plus price divided by the ADMM penalty.
 """
 
 from collections.abc import Sequence

@@ -4,9 +4,8 @@ At any dual feasible prices, the Lagrangian (the minimum cost of each site plus 
 is a lower bound on the optimum. The cost of the plan, with the substation balancing the sites' net
 demands, is an upper bound. Their difference is the gap, regardless of how the plan was computed.
 
-A *network step* is the coordinator's ADMM update, which projects onto the network limits. Its
-result, called ``target`` here, holds dual feasible prices and the congestion rent. A site's *best
-response* minimises its own cost plus its payments at given prices.
+The network step's result, called ``target`` here, holds dual feasible prices and the congestion
+rent. A site's *best response* minimises its own cost plus its payments at given prices.
 """
 
 from concurrent.futures import ThreadPoolExecutor

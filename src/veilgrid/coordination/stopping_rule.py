@@ -1,7 +1,7 @@
 """The stopping rule of exchange ADMM: feasibility and a certified optimality gap [model 4].
 
-A site's *target* is the coordinator's copy of its net demand. The parameter ``target`` is the
-coordinator's whole last update: these copies, the nodal prices and the congestion rent.
+The parameter ``target`` is the coordinator's whole last update: the targets, the nodal prices and
+the congestion rent.
 """
 
 from dataclasses import dataclass, field

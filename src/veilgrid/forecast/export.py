@@ -1,8 +1,7 @@
 """Forecast one day from recorded tables, as a scenario folder that ``veilgrid run`` can plan.
 
-A scenario is a community's input data: its network, devices, tariff and time series. A device's
-target is the energy or heat that it must deliver. A window is the range of intervals in which a car
-is plugged in or an appliance may run, and a session is one occurrence of it.
+A device's target is the energy or heat that it must deliver. A window is the range of intervals in
+which a car is plugged in or an appliance may run, and a session is one occurrence of it.
 """
 
 from collections.abc import Mapping

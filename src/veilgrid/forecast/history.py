@@ -1,7 +1,6 @@
 """Open the recorded days of a scenario, find dates in them, and check that the history suffices.
 
-A scenario is a community's input data: its network, devices, tariff and time series. Its
-``remarks`` are the warnings from reading it.
+A scenario's ``remarks`` are the warnings from reading it.
 """
 
 from collections.abc import Mapping

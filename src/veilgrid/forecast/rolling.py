@@ -1,8 +1,7 @@
 """Cut planning horizons out of a scenario of many days, and carry device states between them.
 
-A scenario is a community's input data: its network, devices, tariff and time series. A device that
-runs only within a time window (a car, a flexible load) becomes one *session* for each day. A
-session may cross midnight; the next horizon then continues it with the energy that is still
+A device that runs only within a time window (a car, a flexible load) becomes one *session* for each
+day. A session may cross midnight; the next horizon then continues it with the energy that is still
 missing.
 """
 

@@ -1,7 +1,6 @@
 """Replace the measured series of a scenario by forecasts that use only its past.
 
-A scenario is a community's input data: its network, devices, tariff and time series. Each series is
-forecast from its own history, so a member of the community gets the same result from
+Each series is forecast from its own history, so a member of the community gets the same result from
 ``scenario.own_part(...)`` as a backtest gets from the whole scenario.
 """
 

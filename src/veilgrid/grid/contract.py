@@ -1,11 +1,10 @@
 """A site's contract: its own tariff, fees, a peak-demand charge and connection limits.
 
-A site is the load and devices of one bus. Its import and export are charged at its meter, whoever
-the counterparty is. The community of all sites trades at the substation's tariff. The difference
-from the site's own tariff, including fees, is a cost of the site: ``h (import_price import +
-export_price export)``, where ``import - export`` is its net demand. A stand-alone site therefore
-pays exactly its own tariff, and the community saves on the energy that it need not buy and sell at
-the substation.
+A site's import and export are charged at its meter, whoever the counterparty is. The community of
+all sites trades at the substation's tariff. The difference from the site's own tariff, with fees,
+is a cost of the site: ``h (import_price import + export_price export)``, where ``import - export``
+is its net demand. A stand-alone site therefore pays exactly its own tariff, and the community saves
+on the energy that it need not buy and sell at the substation.
 
 If the selling price exceeds the buying price, trading with a neighbour gains nothing. The community
 then trades at the buying price, and each site receives the remainder for its own export. A meter

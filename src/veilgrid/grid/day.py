@@ -1,7 +1,7 @@
 """A scenario in the per-unit form that the algorithms use: sites, network and tariff.
 
-A site is the load and devices of one bus. Its set-points are the values of its decision variables,
-in one array. The exchange is the active power that the substation imports from the upstream grid.
+A site's set-points are the values of its decision variables, in one array. The exchange is the
+active power that the substation imports from the upstream grid.
 """
 
 from dataclasses import dataclass, field

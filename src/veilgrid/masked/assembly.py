@@ -4,7 +4,6 @@
 
 The *operator* coordinates the planning of one day by ADMM. Each site's controller (its *edge
 device*) masks the site's optimisation problem by a secret random affine change of variables.
-*Workers* solve the masked problems, and *validators* verify the solutions and run the ledger.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence

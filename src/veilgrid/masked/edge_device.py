@@ -1,10 +1,10 @@
 """A site's controller (edge device), which masks its optimisation problem [masked 3, 5].
 
-The *mask* is a secret random affine change of variables. It turns the site's own problem, which the
-code calls its *bid*, into ``min y'H'y/2 + c'.y`` subject to ``G'y <= h'``. The *recovery rows* are
-the part of the mask that turns a masked solution ``y`` into the site's net demand. The *proximal*
-subproblem has the ADMM penalty term, which pulls the net demand towards the coordinator's copy of
-it (the *target*), and the *best response* to the prices has none.
+The mask turns the site's own problem, which the code calls its *bid*, into ``min y'H'y/2 + c'.y``
+subject to ``G'y <= h'``. The *recovery rows* are the part of the mask that turns a masked solution
+``y`` into the site's net demand. The *proximal* subproblem has the ADMM penalty term, which pulls
+the net demand towards the coordinator's copy of it (the *target*), and the *best response* to the
+prices has none.
 
 All later iterations follow from the data registered at gate closure. New prices and targets change
 c', a new penalty scale changes H' and c', and G' and h' never change. The holder of the recovery

@@ -3,9 +3,8 @@
 The machines are the same as in a deployment, but messages are delivered immediately and the clock
 advances only when all machines are waiting.
 
-Each site *masks* its ADMM subproblem by a secret random affine change of variables. A *step* is one
-round on the ledger, in which workers solve one masked subproblem (a *task*) for each flexible site
-and validators approve the result that the operator, who coordinates, reports.
+A *step* is one round on the ledger, in which workers solve one masked subproblem (a *task*) for
+each flexible site and validators approve the result that the operator, who coordinates, reports.
 """
 
 from collections.abc import Iterator, Mapping

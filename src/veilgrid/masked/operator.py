@@ -1,8 +1,5 @@
 """The operator of the scheme ``masked``, who coordinates and settles a day's plan [masked 9.4].
 
-Each site hides its optimisation problem, its *bid*, by a secret random affine change of variables
-(masking), and commits to the bid on the ledger.
-
 In each *step* on the ledger, the operator sends ADMM prices and *targets* (its own copies of the
 net demands) to the flexible sites. They determine the linear cost c' of each site's masked problem,
 its *task*, which a worker solves. A site's *declaration* holds its forecast and its *recovery

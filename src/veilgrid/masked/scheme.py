@@ -1,8 +1,7 @@
 """The scheme ``masked``: plan a day by ADMM, with untrusted solvers for the sites [masked 3].
 
-Each site hides its subproblem by a *mask*, a secret random affine change of variables. Workers
-solve the masked problems, and validators verify the solutions and record each round (a *step*) on a
-ledger.
+Workers solve the masked problems, and validators verify the solutions and record each round (a
+*step*) on a ledger.
 
 The state machines of a deployment plan the day in this process. This module adds two things that
 need the data of all sites: collecting the set-points, and diagnosing an infeasible day.

@@ -1,10 +1,9 @@
 """Verify a masked solution without trusting the worker that produced it.
 
-A *task* is one site's ADMM subproblem in one iteration, *masked* by a secret random affine change
-of variables. It is identified by the digest of its data, and the worker that solves it signs the
-digests of the task and its solution. Each validator checks the signature and the digests,
-recomputes the optimality certificate from the masked data, and votes. ``2f + 1`` of the ``3f + 1``
-votes decide [masked 4]. The threat model is in [privacy 3].
+A task is identified by the digest of its data, and the worker that solves it signs the digests of
+the task and its solution. Each validator checks the signature and the digests, recomputes the
+optimality certificate from the masked data, and votes. ``2f + 1`` of the ``3f + 1`` votes decide
+[masked 4]. The threat model is in [privacy 3].
 
 A masked problem is ``min y'H'y/2 + c'.y`` subject to ``G'y <= h'``. A site registers two: the
 *proximal* ADMM subproblem, and the *best response* to prices, which has no penalty term.

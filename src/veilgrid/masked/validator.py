@@ -1,8 +1,5 @@
 """The validator of the scheme ``masked``: a ledger replica that verifies results [masked 9.4].
 
-Each site hides its optimisation problem, its *bid*, by a secret random affine change of variables
-(masking), and commits to the bid on the ledger.
-
 In each *step* on the ledger, every flexible site has one *task*: the masked problem
 ``min y'H'y/2 + c'.y`` subject to ``G'y <= h'``, which a worker solves. The operator then proposes a
 report with the net demands and their *targets*, which are its own ADMM copies of them.

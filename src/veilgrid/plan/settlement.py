@@ -1,9 +1,9 @@
 """Settlement at nodal prices, in integer micro-units of currency, with its checks [model 6].
 
-A site is the load and devices of one bus. At marginal prices it pays ``price_p . d + price_q . q``
-for its active and reactive net demands ``d`` and ``q``. The substation's bus receives what all
-others pay and pays for the exchange with the upstream grid; what is left over is the congestion
-rent. Payments of all sites therefore sum to zero, and costs of all sites to the cost of the plan.
+At marginal prices a site pays ``price_p . d + price_q . q`` for its active and reactive net
+demands ``d`` and ``q``. The substation's bus receives what all others pay and pays for the exchange
+with the upstream grid; what is left over is the congestion rent. Payments of all sites therefore
+sum to zero, and costs of all sites to the cost of the plan.
 
 Where limits bind, marginal prices can leave some sites worse off than stand-alone operation
 (``alone``) although the community saves. Make-whole payments (:func:`make_whole`) correct that.

@@ -1,8 +1,7 @@
 """The HTML report of a weighted statistic of meter readings, computed by multi-party computation.
 
 It shows the result, the distribution of the readings, the trimmed tails and the history of the
-weights. A *round* is one computation of the statistic by the *committee*, the computing parties. A
-*source* is a meter or another provider of one reading.
+weights. A *round* is one computation of the statistic by the *committee*, the computing parties.
 """
 
 from collections.abc import Mapping, Sequence

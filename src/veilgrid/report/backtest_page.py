@@ -2,9 +2,8 @@
 
 A backtest replays recorded days: the energy community forecasts, plans and controls each of them.
 It is compared with stand-alone operation of each member (``alone``) and with the optimum under
-perfect foresight (``perfect``). A *site* is the load and devices of one member, and the *scheme* is
-the method that coordinates the sites. ``risk`` is the accepted fraction of intervals with a
-violated network limit; ``without_risk`` is the same backtest without the margins that enforce it.
+perfect foresight (``perfect``). ``risk`` is the accepted fraction of intervals with a violated
+network limit; ``without_risk`` is the same backtest without the margins that enforce it.
 """
 
 import json

@@ -1,8 +1,6 @@
 """Render a report as one self-contained HTML file, which needs no network and no other file.
 
-A *scheme* is the method by which the sites (the loads and devices of each bus) arrive at a plan,
-such as a central optimisation or ADMM. The stand-alone baseline lets each site optimise by itself;
-a *joint* scheme coordinates them.
+The stand-alone baseline lets each site optimise by itself; a *joint* scheme coordinates them.
 """
 
 import json

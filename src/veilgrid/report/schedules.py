@@ -1,8 +1,7 @@
 """Schedules of devices and sites as CSV tables, for spreadsheets and device controllers.
 
-A site is the load and devices of one bus. Power is positive where a device feeds in and negative
-where it consumes. The unit is part of each column's name. Unlike the Parquet tables of the results,
-these are in kW and kWh.
+Power is positive where a device feeds in and negative where it consumes. The unit is part of each
+column's name. Unlike the Parquet tables of the results, these are in kW and kWh.
 """
 
 from collections.abc import Iterator

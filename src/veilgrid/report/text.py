@@ -1,10 +1,9 @@
 """Plain-language descriptions of a run: its outcome, cost and savings.
 
-A *summary* is the JSON object of ``veilgrid run --json``. A *site* is the load and devices of one
-bus, and the *scheme* is the planning method. *Alone* is the stand-alone baseline, in which each
-site optimises by itself; a *joint* scheme coordinates the sites. The key ``opened`` holds the
-public outputs of a multi-party computation, among them ``fallback``, which is true if the sites
-found no common plan and each uses its fallback schedule.
+A *summary* is the JSON object of ``veilgrid run --json``. *Alone* is the stand-alone baseline, in
+which each site optimises by itself; a *joint* scheme coordinates the sites. The key ``opened``
+holds the public outputs of a multi-party computation, among them ``fallback``, which is true if the
+sites found no common plan and each uses its fallback schedule.
 """
 
 import math

@@ -1,8 +1,7 @@
 """Check that the numbers of a scenario are plausible, to catch wrong units such as kW for MW.
 
 A value is rejected only if no network could carry it. Merely unusual values get a warning. Both are
-reported to ``draft``, the state of the scenario's reader. A site is the load and devices of one
-bus.
+reported to ``draft``, the state of the scenario's reader.
 """
 
 from typing import Any, Final

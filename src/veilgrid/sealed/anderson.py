@@ -9,9 +9,6 @@ Iteration ``k`` begins at the *start state* ``x[k]``, which is usually the resul
 before. One ADMM update ``g`` without acceleration maps it to the *updated state* ``u[k] =
 g(x[k])``. Their difference is the fixed-point *residual*. A *mixing* replaces the updated state by
 a combination of past ones, and a safeguard undoes it if the residual then grows.
-
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC.
 """
 
 import math

@@ -3,11 +3,6 @@
 A party receives the public parameters and its own key. A site process receives only its own sites'
 problems. The arguments are created by the program that starts the processes, which holds all data
 in a local run.
-
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. The *settlement agent* collects and pays out the sites' payments. The ``day_config``
-lists the day's participants, their keys and ``degree``, the number of parties that may be corrupt.
-A *price unit* is the highest tariff, rounded up to a power of two.
 """
 
 from collections.abc import Mapping, Sequence

@@ -2,10 +2,6 @@
 
 There is no quorum that could agree on whom to admit. Before it takes part, each process verifies
 the others' evidence against its own policy, and it ignores the messages of those that it rejects.
-
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A state machine performs no I/O: ``handle`` takes an event and returns effects,
-which send a message, write to the journal, set a timer or output the outcome.
 """
 
 from collections import Counter

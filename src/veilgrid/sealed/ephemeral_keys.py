@@ -6,11 +6,6 @@ Each party therefore generates a key at the start of a day and broadcasts it. Th
 forward it, so that a party cannot give its key to only some sites. The key is erased, also from the
 journal, when the day is over. If a party announces no key, its long-term key is used instead, but
 for at most ``degree`` parties.
-
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A site's *bid* is its secret-shared optimisation problem, to which it commits at
-gate closure. The ``day_config`` lists the day's participants, their keys and ``degree``, the number
-of parties that may be corrupt.
 """
 
 from typing import Final

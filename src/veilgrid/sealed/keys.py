@@ -1,8 +1,7 @@
 """All keys of a sealed day, for runs in which one program starts every participant.
 
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. The *settlement agent* collects and pays out the sites' payments, and ``degree`` is
-the number of parties that may be corrupt.
+The *settlement agent* collects and pays out the sites' payments, and ``degree`` is the number of
+parties that may be corrupt.
 """
 
 import hashlib

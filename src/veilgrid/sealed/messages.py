@@ -1,12 +1,7 @@
 """Messages, journal records and outcomes of the participants of a sealed day [sealed 4.1].
 
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A *task* is one of the consecutive MPC computations that make up a day. A site's
-*bid* is its secret-shared optimisation problem, to which it commits at gate closure. An *attempt*
-is one run of the day's protocol; a timeout or a restart can begin another. The *settlement agent*
-collects and pays out the sites' payments. The *certificate* is the final check that the plan is
-feasible and optimal. Up to ``degree`` parties may be corrupt. The field ``day`` of a message is the
-unique name of the day's protocol run.
+Up to ``degree`` parties may be corrupt. The field ``day`` of a message is the unique name of the
+day's protocol run.
 """
 
 import hashlib

@@ -3,10 +3,6 @@
 The file holds the day's name and everything that is public before gate closure
 (:class:`PublicDay`). With it, a site's process needs only its own data, and all other processes
 need no scenario.
-
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A site's *shape* is the public structure of its problem: its dimensions and sparsity
-pattern.
 """
 
 from collections.abc import Collection, Iterator

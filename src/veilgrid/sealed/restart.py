@@ -3,10 +3,6 @@
 The computing parties of the MPC protocol pass the request on as evidence. Because it is signed and
 carries a nonce, a corrupt party can neither invent nor replay one to use up an honest site's
 restarts.
-
-An *attempt* is one run of the day's protocol; a timeout or a restart can begin another. A *group*
-is a process that runs one or more sites. The ``day_config`` lists the day's participants and their
-keys.
 """
 
 from typing import Final

@@ -2,11 +2,6 @@
 
 Each state machine persists its own records, and the program that starts them also persists all
 keys. These are as secret as the sites' data and must be stored in encrypted journals.
-
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A site's *bid* is its secret-shared optimisation problem, to which it commits at
-gate closure. An *attempt* is one run of the day's protocol; a timeout or a restart can begin
-another. The *settlement agent* collects and pays out the sites' payments.
 """
 
 from collections.abc import Callable, Mapping, Sequence

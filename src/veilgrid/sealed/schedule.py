@@ -3,21 +3,10 @@
 The computing parties and the sites each keep a copy of this schedule. The copies agree because they
 depend only on revealed results.
 
-A *task* is one MPC computation of the parties; :mod:`veilgrid.sealed.task_kinds` describes the
-kinds. In a ``state`` task the sites share their ADMM iterates, and the parties compute the *network
-step*, which projects these onto the network's limits and yields the prices. Its *working set* holds
-the constraints that have been found violated so far, and its *active set* says which of them bind.
-In a solution task (``answer``) the sites share the solutions of their subproblems.
-
-An iteration maps its *start state* to an *updated state* by one ADMM update without acceleration;
-their difference is the *residual*. A *mixing* is a step of Anderson acceleration, which combines
-past updated states. A site's *bid* is its secret-shared optimisation problem, to which it commits
-at gate closure. A site's *fallback* is its uncoordinated schedule, which it follows if it is
-excluded. The *settlement agent* collects and pays out the payments. A *site gap* is a site's part
-of the optimality gap: what its best response to the prices would save it. In a *spot check*, every
-site proves that its inputs to some past iterations follow from its bid. The *certificate* is the
-final check that the plan is feasible and optimal. A *price unit* is the highest tariff, rounded up
-to a power of two.
+In a ``state`` task the sites share their ADMM iterates, and the parties compute the *network step*,
+which projects these onto the network's limits and yields the prices. Its *working set* holds the
+constraints that have been found violated so far, and its *active set* says which of them bind. In a
+solution task (``answer``) the sites share the solutions of their subproblems.
 
 The keys of the tasks' outputs and the reasons for exclusions are compared between parties and
 hashed, so their spelling is fixed. The less obvious keys are:

@@ -1,12 +1,5 @@
 """Plan a sealed day in one process: build all state machines, run them and collect the plan.
 
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. The *settlement agent* collects and pays out the sites' payments. The ``day_config``
-lists the day's participants, their keys and ``degree``, the number of parties that may be corrupt.
-A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
-site's *fallback* is its uncoordinated schedule, which it follows if it is excluded. A *price unit*
-is the highest tariff, rounded up to a power of two.
-
 Among the public outputs of a day, which a result holds as ``opened``, ``certificate`` is the
 outcome of the final check of feasibility and optimality, ``refused`` lists the plans that the AC
 power flow rejected, each with the revealed model errors (``shown``) at its undervoltages,

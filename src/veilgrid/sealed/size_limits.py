@@ -1,9 +1,4 @@
-"""Size limits and known shortcomings of the sealed scheme, checked before a day starts.
-
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A site *bids* by committing to its optimisation problem. The *certificate* is the
-final check that the plan is feasible and optimal.
-"""
+"""Size limits and known shortcomings of the sealed scheme, checked before a day starts."""
 
 from typing import Final
 

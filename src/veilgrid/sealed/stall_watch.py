@@ -1,11 +1,8 @@
 """Decide which iterations the sites must prove, from the public residuals [sealed 6.4].
 
-A malicious site could keep ADMM from converging by sending false iterates. In a *spot check*, every
-site proves that its inputs to some past iterations follow from the problem that it committed to. A
-*review* is the periodic test of whether the residual falls fast enough to skip that check. A
-*mixing* is a step of Anderson acceleration, which combines past iterates. In a *solution task*,
-which precedes each mixing, sites share the solutions of their subproblems. A *site gap* is a site's
-part of the optimality gap: what its best response to the prices would save it.
+A malicious site could keep ADMM from converging by sending false iterates. A *review* is the
+periodic test of whether the residual falls fast enough to skip that check. In a *solution task*,
+which precedes each mixing, sites share the solutions of their subproblems.
 """
 
 import math

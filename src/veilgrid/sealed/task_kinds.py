@@ -1,8 +1,4 @@
-"""The kinds of tasks, each a separate MPC computation, that make up a sealed day [sealed 4.3].
-
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC.
-"""
+"""The kinds of tasks, each a separate MPC computation, that make up a sealed day [sealed 4.3]."""
 
 from dataclasses import dataclass
 from typing import Final

@@ -1,8 +1,4 @@
-"""Warm start of a sealed day from the sites' final ADMM states of the day before [sealed 4.9].
-
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC.
-"""
+"""Warm start of a sealed day from the sites' final ADMM states of the day before [sealed 4.9]."""
 
 from dataclasses import dataclass, field
 

@@ -1,9 +1,7 @@
 """A source's key file, which holds its private keys and the rounds that it has used.
 
-A *source* is a meter or another device that sends secret-shared readings to an MPC committee, at
-most one for each round of a query; a round is one computation of the query's result. It registers
-its keys (PRG seeds for the shares, and MAC keys) once for each *scope*, which identifies the
-parties and the input encoding.
+A source registers its keys (PRG seeds for the shares, and MAC keys) once for each *scope*, which
+identifies the parties and the input encoding.
 """
 
 import hmac

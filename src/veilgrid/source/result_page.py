@@ -4,9 +4,9 @@ The per-source entries are distributed over pages by hash. The parties sign a su
 fields and each page's digest. A source receives the summary and the pages for its name and for the
 hash of its message.
 
-A *source* is a device that sends readings to the MPC committee. The per-source entries of a result
-are ``rejected`` (readings that did not count), ``renewed`` (hashes of the messages that were newly
-accepted), ``awards`` (masked traded quantities) and ``standings`` (reputations).
+The per-source entries of a result are ``rejected`` (readings that did not count), ``renewed``
+(hashes of the messages that were newly accepted), ``awards`` (masked traded quantities) and
+``standings`` (reputations).
 """
 
 import hashlib

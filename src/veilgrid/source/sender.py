@@ -1,12 +1,11 @@
 """The source's client: register keys, send one message per round and verify the result.
 
-A *source* is a meter or another device. It sends secret-shared readings to a *committee* of MPC
-parties, which computes one result in each round of a query. A committee may *hold* a reading, that
-is reuse it in later rounds until it expires or is replaced.
+A source sends secret-shared readings to a *committee* of MPC parties, which computes one result in
+each round of a query. A committee may *hold* a reading, that is reuse it in later rounds until it
+expires or is replaced.
 
 The committee's coordinator is the server that relays all messages. It announces each round with an
-*offer*, which gives the deadline and the input encoding. A source's *invitation* is the credential
-file with which it joins.
+*offer*, which gives the deadline and the input encoding.
 """
 
 import contextlib

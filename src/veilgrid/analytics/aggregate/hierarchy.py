@@ -4,13 +4,11 @@ A region is a feeder or an edge gateway with its own sources. Its sums are compu
 its gateway or on shares by a small regional committee. The main committee receives one input per
 region, checks it against the bounds of the region's sources, and reveals only the overall result.
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. A *flat* round has no regions, and a round's *plan* is its public encoding
-and weights. A *layout* defines the named parts of a client's input vector and the constraints that
-the parties check on shares. The parts ``first`` and ``second`` are the weighted sums of the
-readings and of their squares. For bin ``k`` of a histogram, ``count k`` is the weight in the bin,
-``part k`` the weighted sum of offsets from its lower edge, and ``room k`` the slack variable that
-proves those offsets to be within the bin.
+A *flat* round has no regions, and a round's *plan* is its public encoding and weights. The layout's
+parts ``first`` and ``second`` are the weighted sums of the readings and of their squares. For bin
+``k`` of a histogram, ``count k`` is the weight in the bin, ``part k`` the weighted sum of offsets
+from its lower edge, and ``room k`` the slack variable that proves those offsets to be within the
+bin.
 """
 
 from collections.abc import Mapping, Sequence

@@ -1,9 +1,6 @@
 """The query for an aggregate without noise, and the program that its parties run [analytics 3].
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. A *layout* defines the named parts of a client's input vector and the
-constraints that the parties check on shares. Sources can be weighted by a *reliability* between 0
-and 1, which follows from their reputation.
+Sources can be weighted by a *reliability* between 0 and 1, which follows from their reputation.
 """
 
 from collections.abc import Mapping, Sequence

@@ -1,10 +1,5 @@
 """An aggregate query: its parameters, input encoding, MPC program and decoding [analytics 3].
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. A *layout* defines the named parts of a client's input vector and the
-constraints that the parties check on shares. A source's *tier* is its kind of operator (TSO, DSO,
-aggregator or household), which sets its base weight.
-
 Trimmed means and the CVaR are means between two *cuts*, which are cumulative weights of the sorted
 readings. In the opened result, ``numbers`` holds the numerators of the statistic and of its
 variance, ``divisor`` and ``spread_divisor`` their denominators, ``counted`` the accepted sources,

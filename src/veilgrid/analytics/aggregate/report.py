@@ -1,9 +1,8 @@
 """The JSON object of ``veilgrid aggregate``, built in one place for all its variants.
 
-A *source* is a meter or device that submits a reading. ``degree`` is the number of MPC parties that
-may collude, and ``excluded`` lists the parties that were proved faulty. ``side`` is the side of the
-one-sided confidence bound, and ``influence`` is the largest fraction of the range by which one
-source can move the result.
+``degree`` is the number of MPC parties that may collude, and ``excluded`` lists the parties that
+were proved faulty. ``side`` is the side of the one-sided confidence bound, and ``influence`` is the
+largest fraction of the range by which one source can move the result.
 """
 
 from collections.abc import Iterable, Mapping

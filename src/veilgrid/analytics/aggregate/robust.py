@@ -4,13 +4,11 @@ Each program is a generator over ``mpc``, which is an :class:`~veilgrid.mpc.Engi
 :class:`~veilgrid.mpc.CleartextEngine` on cleartext, so the same code is the protocol and its test
 oracle. The histogram methods compare only cumulative bin weights, never individual inputs.
 
-A *source* is a meter or device that submits a reading. A *cut* is a cumulative weight of the sorted
-readings, at which a tail is split off.
+A *cut* is a cumulative weight of the sorted readings, at which a tail is split off.
 
-A *layout* defines the named parts of a client's input vector and the constraints that the parties
-check on shares. For a histogram, ``bin`` is the one-hot vector of the value's bin, ``offset`` the
-value's distance from the lower edge, ``part`` the product of the two, and ``room`` the slack
-variable that proves the offset to be within the bin.
+For a histogram, ``bin`` is the one-hot vector of the value's bin, ``offset`` the value's distance
+from the lower edge, ``part`` the product of the two, and ``room`` the slack variable that proves
+the offset to be within the bin.
 """
 
 from collections.abc import Sequence

@@ -1,9 +1,7 @@
 """Run one aggregation round on a local committee and update the reputations [analytics 3].
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. A source's *behaviour class* says how far its reading was from the median,
-or that it was invalid or missing. The JSON key ``conduct`` lists the sources that were not near the
-median. A *gateway* submits the inputs of many sources in one message.
+The JSON key ``conduct`` lists the sources that were not near the median. A *gateway* submits the
+inputs of many sources in one message.
 """
 
 from collections.abc import Mapping

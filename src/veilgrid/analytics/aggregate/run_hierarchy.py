@@ -1,9 +1,8 @@
 """Run ``aggregate --regions``: first each region, then the main committee [analytics 4].
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. A *region* is the set of sources on one feeder or behind one edge *gateway*,
-and a *flat* round has no regions. In the JSON output, ``way`` is the mode of ``--regions``, and
-``seen`` says who sees which values.
+A *region* is the set of sources on one feeder or behind one edge *gateway*, and a *flat* round has
+no regions. In the JSON output, ``way`` is the mode of ``--regions``, and ``seen`` says who sees
+which values.
 """
 
 import time

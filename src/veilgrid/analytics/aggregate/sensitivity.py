@@ -3,10 +3,6 @@
 A history is replayed in cleartext, with each round's weights computed from the earlier rounds as in
 :mod:`veilgrid.analytics.reputation.weights`. The replay yields the influence of each source and the
 Sobol indices of the parameters trim, tiers, decay and cap.
-
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. A source's *tier* is its kind of operator (TSO, DSO, aggregator or
-household), which sets its base weight.
 """
 
 from collections.abc import Sequence

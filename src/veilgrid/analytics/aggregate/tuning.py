@@ -3,9 +3,8 @@
 The rounds are split by time. Parameter sets are compared on the earlier rounds, and the best one is
 recommended only if it also beats the current parameters on the later rounds.
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. A *weighting* is one set of the parameters that weight and trim the sources,
-and a *replay* recomputes all past rounds with it.
+A *weighting* is one set of the parameters that weight and trim the sources, and a *replay*
+recomputes all past rounds with it.
 """
 
 from collections.abc import Mapping, Sequence

@@ -1,10 +1,6 @@
 """Validation of the arguments of the analytics functions.
 
 Errors name an argument as its command-line option: ``--daily-epsilon`` is ``daily_epsilon``.
-
-A *feed* (option ``--feed``) is a noisy running total that is published after every interval. A
-source's *tier* is its kind of operator (TSO, DSO, aggregator or household), which sets its base
-weight.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

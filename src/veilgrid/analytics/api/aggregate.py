@@ -1,9 +1,7 @@
 """``veilgrid.aggregate``: a private statistic of a table of readings [analytics 3].
 
-A *source* is a meter or device that submits a reading. A source's *tier* is its kind of operator
-(TSO, DSO, aggregator or household), which sets its base weight. The column ``baseline`` is its
-expected reading, and ``usual`` its median at comparable times. The JSON key ``remarks`` holds the
-warnings about the input.
+The column ``baseline`` is a source's expected reading, and ``usual`` its median at comparable
+times. The JSON key ``remarks`` holds the warnings about the input.
 """
 
 from collections.abc import Mapping

@@ -1,7 +1,6 @@
 """``veilgrid.clear_market``: a double auction on secret-shared orders [analytics 6].
 
-A *round* is one clearing of the market. A *capability* is the verified quantity that a participant
-is able to trade. The JSON key ``remarks`` holds the warnings about the input.
+The JSON key ``remarks`` holds the warnings about the input.
 """
 
 from collections.abc import Sequence

@@ -1,10 +1,6 @@
 """Typed results of :func:`~veilgrid.aggregate`, ``capacity`` and ``clear_market``.
 
 Attributes have the names of the JSON keys of the corresponding command (docs/cli.md).
-
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. A *feed* (option ``--feed``) is a noisy running total that is published
-after every interval.
 """
 
 import json

@@ -3,9 +3,8 @@
 A device reports its available power like any other reading, as a value with its bin and its offset
 in the bin. The bounds and failure probabilities of all devices are public.
 
-A *round* is one execution of a query on one set of inputs. A *layout* defines the named parts of a
-client's input vector and the constraints that the parties check on shares. In the opened result,
-``figures`` holds the JSON fields of the capacity and ``flags`` the reasons for rejected inputs.
+In the opened result, ``figures`` holds the JSON fields of the capacity and ``flags`` the reasons
+for rejected inputs.
 """
 
 from collections.abc import Mapping

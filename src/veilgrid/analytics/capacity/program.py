@@ -6,9 +6,8 @@ function of that input, so a device cannot send inconsistent moments. Failure pr
 public. The same code runs on shares and on cleartext.
 
 A *scenario* is a common shock, with its own failure probabilities. The *certified* capacity is a
-proven (Chernoff) lower bound on the firm capacity. A *layout* defines the named parts of a client's
-input vector and the constraints that the parties check on shares. The part ``bin`` is the one-hot
-vector, ``part`` is the offset, and ``fill`` is their product.
+proven (Chernoff) lower bound on the firm capacity. The layout's part ``bin`` is the one-hot vector,
+``part`` is the offset, and ``fill`` is their product.
 """
 
 from collections.abc import Sequence

@@ -1,8 +1,7 @@
 """The query for the firm capacity of a fleet: its program and its JSON fields [analytics 5].
 
-A *scenario* is a common shock, with its own failure probabilities. A *layout* defines the named
-parts of a client's input vector and the constraints that the parties check on shares. The method
-``counts`` reveals the number of devices of each size and is exact.
+A *scenario* is a common shock, with its own failure probabilities. The method ``counts`` reveals
+the number of devices of each size and is exact.
 """
 
 from collections.abc import Sequence

@@ -1,9 +1,7 @@
 """The query for a differentially private aggregate: calibration and decoding [analytics 7.1].
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. A *layout* defines the named parts of a client's input vector and the
-constraints that the parties check on shares. The *clients* of a result are the sources that were
-accepted, and its ``silent`` parties are those that added no valid noise.
+The *clients* of a result are the sources that were accepted, and its ``silent`` parties are those
+that added no valid noise.
 """
 
 from collections.abc import Mapping, Sequence

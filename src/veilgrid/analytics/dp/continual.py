@@ -4,9 +4,7 @@ The prefix sums of the intervals' totals ``x`` are ``A x``, where ``A = R R`` fo
 Toeplitz matrix R [Fichtenberger, Henzinger and Upadhyay 2023]. The committee opens ``R x + z`` as
 integers. Applying the remaining factor is post-processing of published values and costs no privacy.
 
-A *feed* (option ``--feed``) is a noisy running total that is published after every interval. Its
-mechanism is stored as ``way``. Noise is added in *coarse units*: the fixed-point value is
-multiplied by ``factor``, divided by ``2**shift`` and rounded down.
+A feed's mechanism is stored as ``way``.
 """
 
 import math

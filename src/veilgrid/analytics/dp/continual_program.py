@@ -3,11 +3,7 @@
 The running total is charged to the privacy budget once for each day on which it runs. A round that
 is restarted after a crash is charged separately, because its first result may have been seen.
 
-A *feed* (option ``--feed``) is a noisy running total that is published after every interval. Its
-mechanism is stored as ``way``. Noise is added in *coarse units*: the fixed-point value is
-multiplied by ``factor``, divided by ``2**shift`` and rounded down. A *round* is the MPC computation
-of one interval, and a *source* is a meter or device. A *layout* defines the named parts of a
-client's input vector and the constraints that the parties check on shares.
+A feed's mechanism is stored as ``way``.
 """
 
 import math

@@ -3,9 +3,8 @@
 A :class:`ReleasePlan` fixes the size of the noise and who adds it before anything is computed.
 :class:`Budget` implements the accounting rules of the budget file (``analytics/dp/budget.py``).
 
-Noise is added in *coarse units*: the fixed-point value is multiplied by ``factor``, divided by
-``2**shift`` and rounded down. The *mode* says who adds it: the MPC ``committee`` jointly, each of
-its ``parties``, all ``devices`` in small shares, or each device in full (``local``).
+The *mode* says who adds the noise: the MPC ``committee`` jointly, each of its ``parties``, all
+``devices`` in small shares, or each device in full (``local``).
 """
 
 import math

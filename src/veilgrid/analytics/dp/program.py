@@ -5,9 +5,7 @@ The mode of the noise says who adds it: the MPC ``committee`` jointly, each of i
 one extra client per opened value. The reading of such a client has no weight, and the devices'
 noise is then fixed at zero.
 
-A *layout* defines the named parts of a client's input vector and the constraints that the parties
-check on shares. Noise is added in *coarse units*, to which the fixed-point statistic is rounded
-first. The *sources* of a query are its devices.
+The *sources* of a query are its devices.
 """
 
 from collections.abc import Mapping

@@ -3,10 +3,9 @@
 Sums and means have noise added to the sum. Medians, quantiles, trimmed means and tail means are
 post-processed from a histogram with noisy counts. Only noisy values are opened.
 
-Noise is added in *coarse units*, to which the fixed-point statistic is rounded first. A *noise
-share* is the part of the noise that one party or device adds. The *mode* says who adds noise: the
-MPC ``committee`` jointly, each of its ``parties``, all ``devices`` in small shares, or each device
-in full (``local``). A *round* is one execution of the query.
+A *noise share* is the part of the noise that one party or device adds. The *mode* says who adds
+noise: the MPC ``committee`` jointly, each of its ``parties``, all ``devices`` in small shares, or
+each device in full (``local``).
 """
 
 from collections.abc import Sequence

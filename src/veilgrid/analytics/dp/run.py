@@ -1,7 +1,7 @@
 """Run one differentially private aggregate and charge it to a privacy budget [analytics 7.1].
 
-A *source* is a meter or device that submits a reading. In the stored JSON, ``reach`` is the range
-that the sources' bounds allow, and ``course`` is the cumulative epsilon by number of releases.
+In the stored JSON, ``reach`` is the range that the sources' bounds allow, and ``course`` is the
+cumulative epsilon by number of releases.
 """
 
 import json

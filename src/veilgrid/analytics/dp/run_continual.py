@@ -3,10 +3,8 @@
 The budget file holds the feed's state. The cost is written durably before the first value is
 computed, each value is written before it is returned, and a repeated query gets the same values.
 
-A *feed* (option ``--feed``) is a noisy running total that is published after every interval. A
-*source* is a meter or device that submits a reading. In the JSON output, ``way`` names the
-mechanism and ``each`` lists the releases. In the budget file, a feed's ``head`` entries hold its
-parameters and its charge for each day.
+In the JSON output, ``way`` names the mechanism and ``each`` lists the releases. In the budget file,
+a feed's ``head`` entries hold its parameters and its charge for each day.
 """
 
 import json

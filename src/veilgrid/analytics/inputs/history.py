@@ -1,10 +1,7 @@
 """Read a history of readings and its labelled events, for the sensitivity analysis.
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. A source's *tier* is its kind of operator (TSO, DSO, aggregator or
-household), which sets its base weight. An *event* names a faulty source of a round or gives the
-round's true value (``truth``). The parameter ``source`` of the public functions is the input table,
-not a meter.
+An *event* names a faulty source of a round or gives the round's true value (``truth``). The
+parameter ``source`` of the public functions is the input table, not a meter.
 """
 
 from typing import Any, Final

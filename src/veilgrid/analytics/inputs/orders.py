@@ -1,8 +1,4 @@
-"""Read the tables of market orders and of side payments.
-
-A *capability* is the verified quantity that a participant is able to trade. An order's *weight* is
-the fraction of its quantity that counts.
-"""
+"""Read the tables of market orders and of side payments."""
 
 from dataclasses import dataclass
 from decimal import Decimal, InvalidOperation

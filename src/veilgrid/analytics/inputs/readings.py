@@ -1,9 +1,7 @@
 """Read a table of readings with their sources' bounds.
 
-A *source* is a meter or device that submits a reading. A source's *tier* is its kind of operator
-(TSO, DSO, aggregator or household), which sets its base weight. ``baseline`` is its expected
-reading, and ``usual`` is the median of its readings at comparable times. ``reliability``, between 0
-and 1, scales its weight.
+``baseline`` is a source's expected reading, and ``usual`` is the median of its readings at
+comparable times. ``reliability``, between 0 and 1, scales its weight.
 """
 
 from collections.abc import Sequence

@@ -3,10 +3,9 @@
 The committee opens only the price and the volume. The quantity at the marginal price, the side that
 is rationed and all individual trades stay secret-shared.
 
-A *round* is one clearing of the market, and a *tick* is a price as a multiple of the price
-resolution. Orders are *inframarginal* if their limit is better than the clearing price, and
-*marginal* if it equals that price. Prices are encoded as hexadecimal digits, and a *weight* is a
-public multiplier of an order's quantity.
+Orders are *inframarginal* if their limit is better than the clearing price, and *marginal* if it
+equals that price. Prices are encoded as hexadecimal digits, and a *weight* is a public multiplier
+of an order's quantity.
 """
 
 from dataclasses import dataclass

@@ -4,10 +4,6 @@ An order consists of its quantity, a one-hot vector for each hexadecimal digit o
 first digit's vector multiplied by the quantity. The committee sums these into cumulative supply and
 demand curves, finds one digit of the clearing price by comparisons, and repeats within that digit.
 The number of comparisons does not depend on the number of orders, and no order is opened.
-
-A *round* is one clearing of the market, and a *tick* is a price as a multiple of the price
-resolution. A *layout* defines the named parts of a client's input vector and the constraints that
-the parties check on shares.
 """
 
 from collections.abc import Sequence

@@ -6,12 +6,10 @@ participant's quantities in the next round.
 ``flag_orders_mpc.py`` computes five of these flags on shares, so their rules must be changed in
 both modules. The size thresholds that they share are in ``size_threshold_tables.py``.
 
-A *round* is one clearing of the market. A *capability* is the verified quantity that a participant
-is able to trade. A *group* is the set of one participant's orders on one side. The flag for an
-outsized order is called ``spoof``, and ``conduct-impact`` is the conduct-and-impact test for market
-power. A seller is ``pivotal`` if demand cannot be met without it. A *cap* limits the quantity of an
-oversized order, and a side's *size profile* is the median and spread of its participants'
-quantities.
+A *group* is the set of one participant's orders on one side. The flag for an outsized order is
+called ``spoof``, and ``conduct-impact`` is the conduct-and-impact test for market power. A seller
+is ``pivotal`` if demand cannot be met without it. A *cap* limits the quantity of an oversized
+order, and a side's *size profile* is the median and spread of its participants' quantities.
 """
 
 from collections.abc import Mapping, Sequence

@@ -7,10 +7,9 @@ withholding and for being pivotal.
 ``flag_orders_cleartext.py`` has the same rules in cleartext, so a rule must be changed in both. The
 size thresholds that they share are in ``size_threshold_tables.py``.
 
-A *capability* is the verified quantity that a participant is able to trade. A *group* is the set of
-one participant's orders on one side. The flag for an outsized order is called ``spoof``. Sizes are
-compared in logarithmic *classes* relative to the mean of their side (buyers or sellers). A seller
-is *pivotal* if demand cannot be met without it.
+A *group* is the set of one participant's orders on one side. The flag for an outsized order is
+called ``spoof``. Sizes are compared in logarithmic *classes* relative to the mean of their side
+(buyers or sellers). A seller is *pivotal* if demand cannot be met without it.
 """
 
 from collections.abc import Mapping, Sequence

@@ -1,8 +1,7 @@
 """Check cleared trades by AC power flow, and clear again by zone if a limit is violated.
 
 A *cut* is a bus at which a zone is split off the feeder. Trades are *withheld* (cancelled) if they
-cause a violation that no cut removes. A *round* is one clearing of the market or of a zone. A
-*flag* marks a participant as suspected of manipulation, and a *cap* limits an oversized order. The
+cause a violation that no cut removes. A *round* is one clearing of the market or of a zone. The
 *scenario* supplies the network and its loads.
 """
 

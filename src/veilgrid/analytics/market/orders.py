@@ -1,7 +1,6 @@
 """Market orders and their quantisation to public price ticks and fixed-point quantities.
 
-A *tick* is a price as a multiple of the price resolution. *Caps* limit the quantities of oversized
-orders.
+*Caps* limit the quantities of oversized orders.
 """
 
 from dataclasses import dataclass, replace

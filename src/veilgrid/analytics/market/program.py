@@ -4,10 +4,6 @@ The price, the volume and the flags are revealed to everybody. Each order's trad
 revealed only to its owner. :class:`OrderBookRound` clears a table of orders with public sides, and
 :class:`TwoSidedRound` the orders of the committee service's participants (*sources*), whose sides
 are secret.
-
-A *round* is one clearing of the market. A *flag* marks a participant as suspected of manipulation,
-and a *cap* limits an oversized order. A *layout* defines the named parts of a client's input vector
-and the constraints that the parties check on shares.
 """
 
 from collections.abc import Callable

@@ -3,9 +3,8 @@
 A source's side is as secret as its price, because it always sends a buy order and a sell order, of
 which one may be empty. Its trade is revealed under a one-time pad that only it knows [mpc 7.9].
 
-A *source* is a participant that submits orders, and a *round* is one clearing. A *layout* defines
-the named parts of a client's input vector and the constraints that the parties check on shares. The
-JSON key ``awards`` holds the padded allocations.
+A *source* is a participant that submits orders, and a *round* is one clearing. The JSON key
+``awards`` holds the padded allocations.
 """
 
 from collections.abc import Mapping, Sequence

@@ -1,9 +1,4 @@
-"""Clear one market round on a local committee and build its JSON object.
-
-A *round* is one clearing of the market, and a *tick* is a price as a multiple of the price
-resolution. A *flag* marks a participant as suspected of manipulation, and a *cap* limits an
-oversized order. An order's *weight* is the fraction of its quantity that counts.
-"""
+"""Clear one market round on a local committee and build its JSON object."""
 
 import gc
 from dataclasses import dataclass

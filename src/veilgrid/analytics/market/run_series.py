@@ -1,8 +1,6 @@
 """Clear consecutive market rounds, in which one round's flags lower the next round's weights.
 
-A *round* is one clearing of the market. A *flag* marks a participant as suspected of manipulation,
-and its *weight* is the fraction of its quantity that counts. The *members* of a round are the
-participants that have an order in it.
+The *members* of a round are the participants that have an order in it.
 """
 
 from collections.abc import Callable, Iterable, Sequence

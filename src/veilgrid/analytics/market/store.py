@@ -1,8 +1,6 @@
 """SQLite storage for market rounds and the participants' weights [analytics 6.9].
 
-A *round* is one clearing of the market. A *flag* marks a participant as suspected of manipulation,
-and its *weight* is the fraction of its quantity that counts. The *members* of a round are the
-participants that have an order in it.
+The *members* of a round are the participants that have an order in it.
 """
 
 from collections.abc import Iterable, Mapping

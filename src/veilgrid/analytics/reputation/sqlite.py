@@ -3,8 +3,6 @@
 A round is recorded as *reserved* before it starts. Its result and all changes that follow from it
 are written in one transaction after it ends, so the file always reflects the state after a
 completed round.
-
-A *round* is one execution of a query on one set of inputs.
 """
 
 import json

@@ -1,10 +1,8 @@
 """SQLite storage for aggregation rounds and the reputations of their sources [analytics 2.3].
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. A source's *behaviour class* says how far its reading was from the median,
-or that it was invalid or missing. The table ``standing`` holds the reputations, with the positive
-and negative evidence as ``good`` and ``bad``. The table ``conduct`` holds the behaviour classes. A
-round is *reserved* from its start until it is done or has failed.
+The table ``standing`` holds the reputations, with the positive and negative evidence as ``good``
+and ``bad``. The table ``conduct`` holds the behaviour classes. A round is *reserved* from its start
+until it is done or has failed.
 """
 
 import json

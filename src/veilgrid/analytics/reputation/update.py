@@ -1,9 +1,7 @@
 """Update reputations after a round and derive the next round's reliabilities [analytics 2.3].
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. A source's *behaviour class* says how far its reading was from the median,
-or that it was invalid or missing. Its *reliability*, between 0 and 1, scales its weight. In
-results, the key ``conduct`` holds the behaviour classes and the key ``standings`` the reputations.
+A source's *reliability*, between 0 and 1, scales its weight. In results, the key ``conduct`` holds
+the behaviour classes and the key ``standings`` the reputations.
 """
 
 from collections.abc import Mapping, Sequence

@@ -1,9 +1,7 @@
 """Weights of sources, computed from their tier and their reputation [analytics 2].
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. A source's *tier* is its kind of operator (TSO, DSO, aggregator or
-household), which sets its base weight. Its *reliability*, between 0 and 1, follows from its
-reputation and scales that weight.
+A source's *reliability*, between 0 and 1, follows from its reputation and scales the base weight of
+its tier.
 """
 
 from collections.abc import Mapping, Sequence

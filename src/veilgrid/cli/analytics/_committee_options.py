@@ -1,10 +1,9 @@
 """Translate the options of ``veilgrid committee init`` into the contents of ``committee.toml``.
 
-A *committee* is a long-running group of MPC parties that answers queries about the readings of its
-*sources*, which are meters or devices. A source's *tier* is its kind of operator, and its
-*invitation* is the credential with which it registers. A capacity query computes the firm capacity
-of a fleet under common-shock *scenarios*, whose probabilities are stored as ``chances``. In
-options, files and JSON, a query is called ``question``.
+A source's *tier* is its kind of operator, and its *invitation* is the credential with which it
+registers. A capacity query computes the firm capacity of a fleet under common-shock *scenarios*,
+whose probabilities are stored as ``chances``. In options, files and JSON, a query is called
+``question``.
 """
 
 import shlex

@@ -1,7 +1,6 @@
 """``veilgrid aggregate``: a private statistic of many sources' readings [analytics 3].
 
-A *source* is a meter or device that submits a reading, and its *tier* is its kind of operator. A
-*committee* is a group of MPC parties. The JSON key ``remarks`` holds the warnings about the input.
+The JSON key ``remarks`` holds the warnings about the input.
 """
 
 import json

@@ -1,10 +1,8 @@
 """``veilgrid committee``: set up a long-running MPC committee, query it and verify its results.
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query.
 The *coordinator* is the process that starts the rounds and relays the sources' encrypted shares. An
-*invitation* is the credential file with which a source registers its own keys. An organisation that
-runs a party with its own keys sends a certificate *request* and gets back a *bundle* of
-certificates and configuration.
+organisation that runs a party with its own keys sends a certificate *request* and gets back a
+*bundle* of certificates and configuration.
 
 In options, files and JSON, a query is called ``question``, a signed result ``figure``, a timeout
 ``patience``, and warnings ``remarks``.

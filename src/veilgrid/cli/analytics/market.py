@@ -1,8 +1,5 @@
 """``veilgrid market``: clear rounds of a peer-to-peer market.
 
-A *round* is one clearing of the market. A *capability* is the verified quantity that a participant
-is able to trade.
-
 The orders are secret-shared among a group (*committee*) of MPC parties. A participant's *weight*
 scales the quantity with which it counts; it is lowered after the participant has been *flagged* for
 manipulation.

@@ -1,10 +1,8 @@
 """``veilgrid send``: submit one source's readings or orders to a committee of MPC parties.
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. An *invitation* is the credential file with which a source registers its own
-keys. A round *offer* says that a round accepts readings and how to encode them. A *held* reading
-stays valid in later rounds. In the JSON output, ``question`` is the name of a query, ``figure`` is
-the signed result and ``award`` is the source's traded quantity.
+A round *offer* says that a round accepts readings and how to encode them. A *held* reading stays
+valid in later rounds. In the JSON output, ``question`` is the name of a query, ``figure`` is the
+signed result and ``award`` is the source's traded quantity.
 """
 
 import contextlib

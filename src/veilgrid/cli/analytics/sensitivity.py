@@ -1,8 +1,6 @@
 """``veilgrid sensitivity``: the influence of single sources and of the weighting parameters.
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. A source's *tier* is its kind of operator (TSO, DSO, aggregator or
-household), which sets its base weight. The JSON key ``remarks`` holds the warnings about the input.
+The JSON key ``remarks`` holds the warnings about the input.
 """
 
 import csv

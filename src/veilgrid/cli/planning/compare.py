@@ -1,8 +1,7 @@
 """``veilgrid compare``: plan one day under several schemes and attack each of them.
 
-A *scheme* is a method of planning the dispatch of a scenario. The scheme ``central`` solves the
-whole problem at once, so it always runs, as the optimum with which the others are compared. The
-JSON key ``remarks`` holds the warnings about the input.
+The scheme ``central`` solves the whole problem at once, so it always runs, as the optimum with
+which the others are compared. The JSON key ``remarks`` holds the warnings about the input.
 """
 
 import json

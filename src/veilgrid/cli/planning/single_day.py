@@ -1,8 +1,6 @@
 """The steps of planning one day that ``run`` and ``compare`` share.
 
-A *scheme* is a method of planning the dispatch, and ``coordination`` is its ADMM variant. A *site*
-is the loads and devices at one bus, and its *bid* is its private device and cost data. A *target*
-is a results folder.
+``coordination`` is a scheme's ADMM variant, and a *target* is a results folder.
 """
 
 import time

@@ -1,8 +1,7 @@
 """The terminal output of ``run`` and ``compare``, in 80 columns and in the HTML report's wording.
 
-A *scheme* is a method of planning the dispatch of all *sites*, each of which is the loads and
-devices at one bus. The scheme ``exchange`` is exchange ADMM, and ``sealed`` runs it under secure
-multi-party computation (MPC). A scheme is *joint* unless each site plans alone.
+The scheme ``exchange`` is exchange ADMM, and ``sealed`` runs it under secure multi-party
+computation (MPC). A scheme is *joint* unless each site plans alone.
 
 A summary is the JSON object of ``veilgrid run --json``. Its key ``exposed`` describes which role
 sees which data, and its ``certificate`` bounds the optimality gap. Under MPC, ``opened`` holds the

@@ -1,13 +1,10 @@
 """The coordinator's HTTPS API for sources, and the timer that ends each interval.
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. A round *offer* tells a source that a round accepts readings and how to
-encode them. With ``hold_s``, a reading is *held*: the parties reuse it in later rounds until it is
-replaced or expires. An *invitation* is the credential file with which a source registers its own
-keys. A *ticket* matches a response of the state machine to its HTTP request. In files, JSON and on
-the wire, a signed result is called ``figure`` and the name of a query ``question``. The response
-``again`` asks a source to send in the next round. The *organisations* are those that run the
-committee's parties and its coordinator.
+A round *offer* tells a source that a round accepts readings and how to encode them. A *ticket*
+matches a response of the state machine to its HTTP request. In files, JSON and on the wire, a
+signed result is called ``figure`` and the name of a query ``question``. The response ``again`` asks
+a source to send in the next round. The *organisations* are those that run the committee's parties
+and its coordinator.
 """
 
 import asyncio

@@ -1,8 +1,7 @@
 """Write the invitations of a committee's sources, and add or remove a source while it runs.
 
-A *source* is a meter or device that submits a reading. An *invitation* is the credential file with
-which a source registers its own keys. It holds the coordinator's address, the CA certificate
-(``authority``), the parties' public keys and the number of parties that may collude (``degree``).
+An invitation holds the coordinator's address, the CA certificate (``authority``), the parties'
+public keys and the number of parties that may collude (``degree``).
 """
 
 from collections.abc import Mapping, Sequence

@@ -1,10 +1,9 @@
 """The long-running process of a committee's party or coordinator.
 
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source. The process runs one state machine per query and acts on their *outcomes*.
-Results are logged in the folder ``figures``. The *organisations* are those that run the processes.
-``source_port`` is the coordinator's HTTPS port for sources, and a *held* reading is one that the
-parties reuse in later rounds.
+The process runs one state machine per query and acts on their *outcomes*. Results are logged in the
+folder ``figures``. The *organisations* are those that run the processes. ``source_port`` is the
+coordinator's HTTPS port for sources, and a *held* reading is one that the parties reuse in later
+rounds.
 """
 
 import asyncio

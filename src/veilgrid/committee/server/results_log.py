@@ -1,8 +1,7 @@
 """A committee's log of signed results, and a one-line summary of a result.
 
 In files, JSON and on the wire, a signed result is called ``figure`` and the name of a query
-``question``. A *source* is a meter or device that submits a reading, and a *round* is one execution
-of a query on one reading per source.
+``question``.
 """
 
 import json

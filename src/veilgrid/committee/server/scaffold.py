@@ -1,10 +1,9 @@
 """Create a new committee's folder: membership file, queries, keys and the sources' invitations.
 
-A *source* is a meter or device that submits a reading. An *invitation* is the credential file with
-which a source registers its own keys. In options, files and JSON, a query is called ``question``.
-In ``deployment.toml``, ``register`` names the file with the queries, and ``patience_s`` is the
-timeout for an unresponsive party. ``source_port`` is the coordinator's HTTPS port for sources. With
-``hold_s``, the parties reuse a reading until it is replaced or expires.
+In options, files and JSON, a query is called ``question``. In ``deployment.toml``, ``register``
+names the file with the queries, and ``patience_s`` is the timeout for an unresponsive party.
+``source_port`` is the coordinator's HTTPS port for sources. With ``hold_s``, the parties reuse a
+reading until it is replaced or expires.
 """
 
 import hashlib

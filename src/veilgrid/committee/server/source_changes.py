@@ -4,9 +4,7 @@
 process applies its own copy to that file. A name can be used only once, so the coordinator cannot
 change the bounds of a source, which would let it probe a reading through the range check.
 
-A *source* is a meter or device that submits a reading. A source's *tier* is its kind of operator
-(TSO, DSO, aggregator or household), which sets its base weight. In options, files and JSON, a query
-is called ``question``.
+In options, files and JSON, a query is called ``question``.
 """
 
 import contextlib

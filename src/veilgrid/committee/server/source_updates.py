@@ -1,8 +1,4 @@
-"""Wait for the next change of a committee's sources, at the coordinator or at a party.
-
-A *source* is a meter or device that submits a reading, and a *round* is one execution of a query on
-one reading per source.
-"""
+"""Wait for the next change of a committee's sources, at the coordinator or at a party."""
 
 import asyncio
 import logging

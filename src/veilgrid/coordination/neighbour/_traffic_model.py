@@ -4,10 +4,9 @@ The scheme is exchange ADMM with sums over the subtrees of the network. Commands
 tree and sums would come back up, with arrays as raw little-endian doubles and 64-bit integers
 [coordination 11.1].
 
-A site's *state* is its net demand plus the price divided by the ADMM penalty. Its *target* is the
-ADMM copy of its net demand that the network can carry. The *working set* is the network constraints
-that have been generated so far. Only the encoded sizes of these messages matter, and they include
-the encoded names of types and fields.
+A site's *target* is the ADMM copy of its net demand that the network can carry. The *working set*
+is the network constraints that have been generated so far. Only the encoded sizes of these messages
+matter, and they include the encoded names of types and fields.
 """
 
 import msgspec

@@ -5,9 +5,7 @@ prices of ``2**-32`` price units, and network coefficients of ``2**-30``. The va
 are identical on every processor (:mod:`veilgrid.coordination.deterministic_float`), and parties
 compare their digest before they share anything.
 
-The *price unit* is the highest tariff rounded up to a power of two. A site's ADMM *state* is its
-net demand plus the price divided by the penalty. A *row* is one network constraint of
-:class:`Limits`.
+The *price unit* is the highest tariff rounded up to a power of two.
 """
 
 import hashlib

@@ -1,10 +1,9 @@
 """Workers and validators for the consensus ADMM of [Sun 2024], called in sequence [masked 3.2].
 
-A *task* is one site's problem in one iteration, *masked* by a secret random affine change of
-variables. A site's *bid* is the digest by which it commits to its problem. The ledger records
-each iteration as one *step*. This variant has no operator that computes the linear costs or states
-prices, so the state machines of the scheme ``masked`` could not check its steps. Tasks are solved,
-verified and recorded by the same rules, one after another.
+A site's *bid* is the digest by which it commits to its problem. The ledger records each iteration
+as one *step*. This variant has no operator that computes the linear costs or states prices, so the
+state machines of the scheme ``masked`` could not check its steps. Tasks are solved, verified and
+recorded by the same rules, one after another.
 """
 
 import hashlib

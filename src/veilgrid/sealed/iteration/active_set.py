@@ -1,11 +1,7 @@
 """The active set of a network step, and its update when constraints are violated [sealed 3.2].
 
 Everything here is public: for each interval, the status of the substation's price and of each
-network constraint. A constraint is called a *row*, after its row in the constraint matrix. The
-*working set* holds the rows that have been found violated so far.
-
-The *network step* is the ADMM update that projects the sites' iterates onto the network's limits
-and yields the prices.
+network constraint. A constraint is called a *row*, after its row in the constraint matrix.
 """
 
 from collections.abc import Iterable

@@ -4,11 +4,8 @@ The dual variables must be within their bounds, the substation's price must matc
 its power flow, and no network constraint may be violated. All slacks are linear in the shares, so
 this module needs no communication.
 
-A *row* is one linear network constraint: a voltage limit, or one side of the polygon that
-approximates a branch rating. With ``n`` buses, rows below ``n`` are lower voltage limits, those
-below ``2 n`` upper ones, and the rest polygon sides. The *working set* holds the rows that have
-been found violated so far. A site's *target* is the demand towards which the ADMM penalty pulls it.
-A value at *scale* ``2**k`` is a fixed-point integer with ``k`` fractional bits.
+With ``n`` buses, rows below ``n`` are lower voltage limits, those below ``2 n`` upper ones, and the
+rest polygon sides.
 
 A *step* is the ADMM update that yields the prices, and its *entries* are its dual variables. The
 kinds of checks are ``low`` and ``high`` (the price against the tariffs), ``free`` (the direction of

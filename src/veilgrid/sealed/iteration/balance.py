@@ -1,11 +1,4 @@
-"""Residual balancing on shares: find the intervals whose penalties should change [sealed 4.7].
-
-A site's *state* is its ADMM iterate: its demand plus its price divided by its penalty. A site's
-*target* is the demand towards which the ADMM penalty pulls it. The *network step* is the ADMM
-update that projects the sites' states onto the network's limits and yields the prices. A *price
-unit* is the highest tariff, rounded up to a power of two. A value at *scale* ``2**k`` is a
-fixed-point integer with ``k`` fractional bits.
-"""
+"""Residual balancing on shares: find the intervals whose penalties should change [sealed 4.7]."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final

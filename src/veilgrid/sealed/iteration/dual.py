@@ -1,15 +1,9 @@
 """The dual solution of a network step on shares, and the nodal prices that follow from it.
 
 For a fixed active set, the free dual variables of an interval are a public matrix times the shared
-states plus a constant. Only their truncation needs communication [sealed 3.1]. In array shapes, the
-last axis *word* holds the two 64-bit words of a field element.
+states plus a constant. Only their truncation needs communication [sealed 3.1].
 
-The *network step* is the ADMM update that projects the sites' states onto the network's limits and
-yields the prices. A site's *state* is its ADMM iterate: its demand plus its price divided by its
-penalty. A *row* is one linear network constraint: a voltage limit, or one side of the polygon that
-approximates a branch rating. The *working set* holds the rows that have been found violated so far,
-and an *entry* is one dual variable. A *price unit* is the highest tariff, rounded up to a power of
-two. A value at *scale* ``2**k`` is a fixed-point integer with ``k`` fractional bits.
+An *entry* is one dual variable.
 """
 
 import hashlib

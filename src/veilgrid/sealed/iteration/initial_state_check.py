@@ -3,11 +3,6 @@
 A site that could start anywhere could steer the prices so that they reveal the others' demand. Its
 first active demand must therefore be within the bounds of its bid, and its first reactive demand is
 the load in its bid.
-
-A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
-site's *state* is its ADMM iterate: its demand plus its price divided by its penalty. A site's
-*shape* is the public structure of its problem: its dimensions and sparsity pattern. In array
-shapes, the axis *word* holds the two 64-bit words of a field element.
 """
 
 from collections.abc import Mapping, Sequence

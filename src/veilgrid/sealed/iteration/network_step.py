@@ -7,11 +7,9 @@ the solution is a public matrix times the shared states. Secure comparisons find
 leave their bounds and the violated constraints, and only these bits are opened. They reveal which
 limits bind and whether the substation imports or exports, but never a value.
 
-A site's *state* is its ADMM iterate: its demand plus its price divided by its penalty. The *working
-set* holds the rows that have been found violated so far, and a *pass* checks one active set.
-:data:`.active_set.Move` lists the kinds of violations; the further kind ``screen`` marks a branch
-whose flow must be compared with the whole polygon that approximates its rating. A value at *scale*
-``2**k`` is a fixed-point integer with ``k`` fractional bits.
+A *pass* checks one active set.
+:data:`.active_set.Move` lists the kinds of violations; the further kind ``screen``
+marks a branch whose flow must be compared with the whole polygon that approximates its rating.
 """
 
 from collections.abc import Collection

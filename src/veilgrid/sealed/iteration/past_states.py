@@ -3,16 +3,6 @@
 Vectors over all sites are ordered (active then reactive, site, interval). Inner products are taken
 in the metric of the penalties and have the unit of a cost. No product pairs numbers of two sites,
 so a state out of range adds only a number that its own site could have computed.
-In array shapes, the axis *part* is active, then reactive power.
-
-A site's *state* is its ADMM iterate: its demand plus its price divided by its penalty. An iteration
-maps its *start state* to an *updated state* by one ADMM update without acceleration; their
-difference is the *residual*. A *mixing* is a step of Anderson acceleration, which combines past
-updated states. The *network step* is the ADMM update that projects the sites' states onto the
-network's limits and yields the prices. A *site gap* is a site's part of the optimality gap: what
-its best response to the prices would save it. A *task* is one of the consecutive MPC computations
-that make up a day. A *price unit* is the highest tariff, rounded up to a power of two. A value at
-*scale* ``2**k`` is a fixed-point integer with ``k`` fractional bits.
 """
 
 from collections.abc import Mapping, Sequence

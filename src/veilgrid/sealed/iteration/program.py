@@ -4,18 +4,7 @@ Every *task* is a separate computation, and its *mailbox* holds the sites' input
 tasks the parties keep only the sites' messages and the prices, which are masked by secret one-time
 pads. [sealed 4.3] lists what each task reveals, and to whom.
 
-A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
-site's *state* is its ADMM iterate: its demand plus its price divided by its penalty. The *network
-step* is the ADMM update that projects the sites' states onto the network's limits and yields the
-prices. A *row* is one linear network constraint: a voltage limit, or one side of the polygon that
-approximates a branch rating. The *working set* holds the rows that have been found violated so far.
-The *exchange* is the power that is imported or exported at the substation. A site's *fallback* is
-its uncoordinated schedule, which it follows if it is excluded. A *site gap* is a site's part of the
-optimality gap: what its best response to the prices would save it. In a *spot check*, every site
-proves that its inputs to some past iterations follow from its bid. A *price unit* is the highest
-tariff, rounded up to a power of two. A value at *scale* ``2**k`` is a fixed-point integer with
-``k`` fractional bits. In array shapes, the axis *word* holds the two 64-bit words of a field
-element.
+The *exchange* is the power that is imported or exported at the substation.
 
 The keys of the results are part of the protocol. ``missing`` lists the sites without a valid input,
 ``binding`` is the active set, ``kept`` the masked prices, ``exceeded`` the violated rows, and

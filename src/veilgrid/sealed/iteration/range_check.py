@@ -5,11 +5,6 @@ make a network step accept prices below or above all tariffs, and the values ope
 would reveal the other sites' demands. So a step never ends with prices that are too large to
 compare. Every state is then compared with its bound, and a site that exceeds it is identified
 before anything else is opened. Both checks are correct for arbitrary field elements.
-
-A site's *state* is its ADMM iterate: its demand plus its price divided by its penalty. The *network
-step* is the ADMM update that projects the sites' states onto the network's limits and yields the
-prices. A *price unit* is the highest tariff, rounded up to a power of two. A value at *scale*
-``2**k`` is a fixed-point integer with ``k`` fractional bits.
 """
 
 from collections.abc import Mapping

@@ -1,7 +1,6 @@
 """Local sums of shares (bus, interval, word) along a radial feeder [sealed 3.1, 6.1].
 
-In array shapes, the axis *word* holds the two 64-bit words of a field element. All functions are
-linear, so they need no communication.
+All functions are linear, so they need no communication.
 """
 
 import numpy as np

@@ -3,13 +3,7 @@
 A result is accepted when ``degree + 1`` parties report it, because one of them is honest. A site's
 hash commitment to its payment is accepted if the site's process signed it.
 
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A site's *bid* is its secret-shared optimisation problem, to which it commits at
-gate closure. A site's *fallback* is its uncoordinated schedule, which it follows if it is excluded.
-The *certificate* is the final check that the plan is feasible and optimal. The *settlement agent*
-collects and pays out the sites' payments. The *operator* proposes the ledger's entries, and the
-*validators* are its pBFT replicas. A *price unit* is the highest tariff, rounded up to a power of
-two.
+The *operator* proposes the ledger's entries, and the *validators* are its pBFT replicas.
 
 Up to ``degree`` parties may be corrupt. In the ledger's membership, each
 site is a *client*, and a ``view`` is the ledger's state of one day. The record has two *steps*,

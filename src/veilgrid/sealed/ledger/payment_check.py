@@ -5,9 +5,7 @@ settlement agent receives the payments from the MPC parties and the salts from t
 open each commitment.
 
 The *operator* proposes the ledger's entries, and the *settlement agent* collects and pays out the
-sites' payments; here one process plays both roles. A state machine performs no I/O: ``handle``
-takes an event and returns effects, which send a message, write to the journal, set a timer or
-output the outcome.
+sites' payments; here one process plays both roles.
 """
 
 from collections.abc import Sequence

@@ -5,12 +5,6 @@ holds the digest of all public outputs, including the certificate, which the val
 reject, and one digest of the salted commitments to the payments. Each site can open its own
 commitment without revealing the others.
 
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A site's *bid* is its secret-shared optimisation problem, to which it commits at
-gate closure. A site's *fallback* is its uncoordinated schedule, which it follows if it is excluded.
-The *certificate* is the final check that the plan is feasible and optimal. A *price unit* is the
-highest tariff, rounded up to a power of two.
-
 Among the public outputs, ``is_close`` says whether the plan is within the allowed gap, ``failed``
 counts each site's failed checks, and ``electrical`` is the result of the AC power flow. That lists
 undervoltages (``low``), overvoltages (``high``) and overloads (``over``), and counts the voltages

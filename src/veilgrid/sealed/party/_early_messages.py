@@ -1,9 +1,6 @@
 """A buffer for messages from parties and sites that are one task ahead [sealed 4.1].
 
-A *task* is one of the consecutive MPC computations that make up a day. An *attempt* is one run of
-the day's protocol; a timeout or a restart can begin another. Each task of each attempt has its own
-session identifier. The ``day_config`` lists the day's participants, and in ``groups`` the process
-of each site. The *settlement agent* collects and pays out the sites' payments.
+Each task of each attempt has its own session identifier.
 """
 
 from dataclasses import dataclass, field, replace

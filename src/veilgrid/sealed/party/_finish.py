@@ -1,10 +1,7 @@
 """The outcome of a sealed day at one party, and each recipient's part of it [sealed 4.6].
 
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. The *settlement agent* collects and pays out the sites' payments. The ``day_config``
-lists the day's participants, their keys and ``degree``, the number of parties that may be corrupt.
-Its ``groups`` name the process of each site. With four parties, the protocol runs on three; the
-fourth is the *standby*.
+The ``groups`` of the ``day_config`` name the process of each site. With four parties, the protocol
+runs on three; the fourth is the *standby*.
 """
 
 from dataclasses import dataclass, field

@@ -5,8 +5,7 @@ attempt was aborted or has finished, and :class:`AttemptRules` folds them into o
 same at every honest party. No operation carries a share or a result.
 
 An *attempt* is one run of the day's MPC protocol by three of the four parties, its *members*; the
-fourth is the *standby*. A *rotation* tries each standby once. A *group* is a process that runs one
-or more sites. The ``day_config`` lists the day's participants and their keys.
+fourth is the *standby*. A *rotation* tries each standby once.
 """
 
 import hashlib

@@ -1,11 +1,6 @@
 """The limit on attempts to plan a day, and the abort notices between them [sealed 4.6].
 
-An *attempt* is one run of the day's MPC protocol; a timeout or a restart can begin another. A
-*task* is one of the consecutive MPC computations that make up a day. Task 0 is gate closure, at
-which sites commit to their optimisation problems, called *bids*. A *group* is a process that runs
-one or more sites. The *settlement agent* collects and pays out the sites' payments. The
-``day_config`` lists the day's participants, their keys and ``degree``, the number of parties that
-may be corrupt.
+Task 0 is gate closure, at which sites commit to their bids.
 """
 
 from collections.abc import Iterable

@@ -1,8 +1,4 @@
-"""Choose the state machine of a computing party by the number of parties.
-
-The ``day_config`` lists the day's participants, their keys and ``degree``, the number of parties
-that may be corrupt.
-"""
+"""Choose the state machine of a computing party by the number of parties."""
 
 from veilgrid.mpc.session import elimination
 from veilgrid.sealed.messages import DayConfig

@@ -5,14 +5,7 @@ a pBFT log (:mod:`veilgrid.sealed.party.attempt_log`) decides when the next one 
 result counts. Sites learn the result of the last task only after that decision.
 
 This is player elimination. An *attempt* is one run of the day's protocol by three *members*; the
-fourth party is the *standby*. A *task* is one of the consecutive MPC computations that make up a
-day. Its *mailbox* holds the sites' inputs, and the *schedule* derives the next task from the public
-outputs. A site's *bid* is its secret-shared optimisation problem, to which it commits at gate
-closure. A *group* is a process that runs one or more sites. The *settlement agent* collects and
-pays out the sites' payments. The ``day_config`` lists the day's participants, their keys and
-``degree``, the number of parties that may be corrupt. A state machine performs no I/O: ``handle``
-takes an event and returns effects, which send a message, write to the journal, set a timer or
-output the outcome.
+fourth party is the *standby*.
 """
 
 import copy

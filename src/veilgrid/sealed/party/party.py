@@ -2,16 +2,6 @@
 
 After a timeout or a restart, a new attempt begins once all parties are back. The day ends without a
 plan when a check fails.
-
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A *task* is one of the consecutive MPC computations that make up a day. Its
-*mailbox* holds the sites' inputs, and the *schedule* derives the next task from the public outputs.
-An *attempt* is one run of the day's protocol; a timeout or a restart can begin another. A site's
-*bid* is its secret-shared optimisation problem, to which it commits at gate closure. A *group* is a
-process that runs one or more sites. The *settlement agent* collects and pays out the sites'
-payments. The ``day_config`` lists the day's participants, their keys and ``degree``, the number of
-parties that may be corrupt. A state machine performs no I/O: ``handle`` takes an event and returns
-effects, which send a message, write to the journal, set a timer or output the outcome.
 """
 
 import copy

@@ -4,17 +4,8 @@ Each task is one secure computation. How the parties recover from a failed attem
 subclasses: :mod:`veilgrid.sealed.party.party` needs all parties to continue, and
 :mod:`veilgrid.sealed.party.four_parties` continues with any three of four.
 
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. An *attempt* is one run of the day's protocol; a timeout or a restart can begin
-another. A site's *bid* is its secret-shared optimisation problem, to which it commits at gate
-closure. A *mailbox* holds the sites' submissions to one task, and the *schedule* derives the next
-task from the public outputs. A site's *shape* is the public structure of its problem: its
-dimensions and sparsity pattern. A *group* is a process that runs one or more sites. The *settlement
-agent* collects and pays out the sites' payments; it and the sites are the parties' *clients*. The
-*members* are the parties that run the present attempt. The ``day_config`` lists the day's
-participants, their keys and ``degree``, the number of parties that may be corrupt. A state machine
-performs no I/O: ``handle`` takes an event and returns effects, which send a message, write to the
-journal, set a timer or output the outcome.
+The *settlement agent* collects and pays out the sites' payments; it and the sites are the parties'
+*clients*. The *members* are the parties that run the present attempt.
 """
 
 import copy

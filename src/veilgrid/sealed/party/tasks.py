@@ -1,19 +1,7 @@
 """Choose the MPC program and the inputs of each task in the planning of a day [sealed 4.3].
 
-A *task* is one of the consecutive MPC computations that make up a day;
-:mod:`veilgrid.sealed.task_kinds` describes the kinds. The *schedule* derives each task from the
-public outputs so far, and the ``day_config`` lists the participants and their keys. A *mailbox*
-holds the sites' submissions to one task. A site's *bid* is its secret-shared optimisation problem,
-to which it commits at gate closure. A site's *shape* is the public structure of its problem: its
-dimensions and sparsity pattern. A site's *fallback* is its uncoordinated schedule, which it follows
-if it is excluded. The *network step* is the ADMM update that projects the sites' states onto the
-network's limits and yields the prices. An iteration maps its *start state* to an *updated state* by
-one ADMM update without acceleration; their difference is the *residual*. A *mixing* is a step of
-Anderson acceleration, which combines past updated states. A *site gap* is a site's part of the
-optimality gap: what its best response to the prices would save it. In a *spot check*, every site
-proves that its inputs to some past iterations follow from its bid. The *settlement agent* collects
-and pays out the sites' payments. A *price unit* is the highest tariff, rounded up to a power of
-two.
+The *schedule* derives each task from the public outputs so far, and the ``day_config`` lists the
+participants and their keys.
 """
 
 from collections.abc import Callable, Mapping

@@ -6,10 +6,6 @@ of a squared voltage is approximated by a polynomial around one. The first sweep
 each further one reduces the error about a hundredfold. Only verdicts and extreme values are
 revealed.
 
-A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
-value at *scale* ``2**k`` is a fixed-point integer with ``k`` fractional bits. In array shapes, the
-axis *word* holds the two 64-bit words of a field element.
-
 The result of the AC power flow has the keys ``low`` (undervoltage), ``high`` (overvoltage),
 ``over`` (overload), ``moving`` (not converged) and ``shown`` (the revealed differences between the
 AC and the linear model). ``untried`` lists the locations whose values were too large to run it.

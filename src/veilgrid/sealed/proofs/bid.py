@@ -4,9 +4,6 @@ A bid is the site's own problem (:class:`veilgrid.grid.site.Site`) in fixed-poin
 kinds of devices, and hence the sparsity pattern of its matrices, are public parameters, but every
 number in it is secret. A proof is the plan with its Lagrange multipliers at the agreed prices, so
 that feasibility, signs and complementarity can be checked without solving anything.
-
-A site's *fallback* is its uncoordinated schedule, which it follows if it is excluded. A *price
-unit* is the highest tariff, rounded up to a power of two.
 """
 
 from typing import Final

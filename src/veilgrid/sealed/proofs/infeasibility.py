@@ -8,13 +8,6 @@ and zero device costs. The optimality gap of each proof counts against the claim
 site that gives less relief than it could therefore cannot make a day infeasible, and is identified
 instead.
 
-A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
-site's *shape* is the public structure of its problem: its dimensions and sparsity pattern. The
-*ray* is the congestion part of the prices, which serves as a Farkas certificate of infeasibility.
-The *network step* is the ADMM update that projects the sites' states onto the network's limits and
-yields the prices. A *price unit* is the highest tariff, rounded up to a power of two. A value at
-*scale* ``2**k`` is a fixed-point integer with ``k`` fractional bits.
-
 In the result, ``unproved`` lists the sites whose proofs fail, ``is_unmet`` says whether the day is
 infeasible, and ``unmet`` lists the constraints that cannot be met.
 """

@@ -2,12 +2,8 @@
 
 Each check is the sign of a shared number. Only the number of checks that a site fails is revealed.
 
-A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
-site's *proof* is its plan with the Lagrange multipliers that show it to be optimal. A *row* is one
-of a site's own linear constraints, and the *owner* of a value is the index of its site. A site's
-*fallback* is its uncoordinated schedule, which it follows if it is excluded. A *price unit* is the
-highest tariff, rounded up to a power of two. A value at *scale* ``2**k`` is a fixed-point integer
-with ``k`` fractional bits.
+A *row* is one of a site's own linear constraints, and the *owner* of a value is the index of its
+site.
 
 The ``stack`` holds the bids and proofs of all sites, split into named parts, and its ``shapes`` are
 the public dimensions and sparsity patterns of their problems. In a proof, ``x`` is the plan and

@@ -10,9 +10,7 @@ Comparisons are correct only for numbers in range, and a site can choose its cos
 gain is arbitrary. A site that would gain or lose more than 2,048 price units is therefore settled
 at marginal prices only.
 
-A site's *stand-alone cost* is what it would pay if it traded alone at the substation's tariff. A
-*price unit* is the highest tariff, rounded up to a power of two. A value at *scale* ``2**k`` is a
-fixed-point integer with ``k`` fractional bits.
+A site's *stand-alone cost* is what it would pay if it traded alone at the substation's tariff.
 """
 
 from dataclasses import dataclass

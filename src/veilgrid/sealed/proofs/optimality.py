@@ -5,12 +5,7 @@ complementarity gap and the network's gap (:mod:`veilgrid.coordination.optimalit
 is a shared number. Signs and sums are checked by secure comparisons, and only the verdicts, the
 cost and the gap are revealed.
 
-A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
-site's *proof* is its plan with the Lagrange multipliers that show it to be optimal. The *network
-step* is the ADMM update that projects the sites' states onto the network's limits and yields the
-prices. The *exchange* is the power that is imported or exported at the substation. A *price unit*
-is the highest tariff, rounded up to a power of two. A value at *scale* ``2**k`` is a fixed-point
-integer with ``k`` fractional bits.
+The *exchange* is the power that is imported or exported at the substation.
 """
 
 from dataclasses import dataclass

@@ -1,11 +1,7 @@
 """The layout of the concatenated bids and proofs of all sites [sealed 5].
 
-A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
-site's *proof* is its plan with the Lagrange multipliers that show it to be optimal. A site's
-*shape* is the public structure of its problem: its dimensions and sparsity pattern. A site's
-*fallback* is its uncoordinated schedule, which it follows if it is excluded. A *row* is one of a
-site's own linear constraints, and ``row_above`` and ``row_below`` are the multipliers of the rows'
-lower and upper bounds.
+A *row* is one of a site's own linear constraints, and ``row_above`` and ``row_below`` are the
+multipliers of the rows' lower and upper bounds.
 """
 
 from collections.abc import Sequence

@@ -2,12 +2,6 @@
 
 ADMM stops on the basis of reported demands, device costs and site gaps. The certificate recomputes
 each of them from the committed bids, and every comparison concerns one site alone.
-
-A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
-*site gap* is a site's part of the optimality gap: what its best response to the prices would save
-it. The *certificate* is the final check that the plan is feasible and optimal. A *price unit* is
-the highest tariff, rounded up to a power of two. A value at *scale* ``2**k`` is a fixed-point
-integer with ``k`` fractional bits.
 """
 
 from collections.abc import Mapping, Sequence

@@ -1,14 +1,5 @@
 """The last MPC task of a sealed day: the optimality certificate and the payments [sealed 6].
 
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A site's *bid* is its secret-shared optimisation problem, to which it commits at
-gate closure. A site's *proof* is its plan with the Lagrange multipliers that show it to be optimal.
-A site's *shape* is the public structure of its problem: its dimensions and sparsity pattern. A
-site's *fallback* is its uncoordinated schedule, which it follows if it is excluded. A *site gap* is
-a site's part of the optimality gap: what its best response to the prices would save it. The
-*settlement agent* collects and pays out the sites' payments. A *price unit* is the highest tariff,
-rounded up to a power of two.
-
 The keys of the result are part of the protocol. ``failed`` counts each site's failed checks,
 ``unlike`` lists the sites whose reports differ from their proofs, ``exceeded`` lists the violated
 network constraints, and ``is_close`` says whether the plan meets the limits and the allowed gap.

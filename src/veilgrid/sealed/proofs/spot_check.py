@@ -4,17 +4,6 @@ In an iteration a site minimises ``cost + price d + penalty (d - target)^2 / 2``
 its cheapest plan at the *marginal price* ``price + penalty (d - target)``, so a KKT check at that
 price proves it. Everything else that the site shared is linear in this plan and in its history.
 Here ``d`` is its demand, and ``target`` the demand towards which ADMM pulls it.
-
-A site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. A
-site's *proof* is its plan with the Lagrange multipliers that show it to be optimal. A site's
-*state* is its ADMM iterate: its demand plus its price divided by its penalty. An iteration maps its
-*start state* to an *updated state* by one ADMM update without acceleration; their difference is the
-*residual*. A *mixing* is a step of Anderson acceleration, which combines past updated states. The
-*network step* is the ADMM update that projects the sites' states onto the network's limits and
-yields the prices. A *site gap* is a site's part of the optimality gap: what its best response to
-the prices would save it. A *price unit* is the highest tariff, rounded up to a power of two. A
-value at *scale* ``2**k`` is a fixed-point integer with ``k`` fractional bits. In array shapes, the
-axis *part* is active, then reactive power.
 """
 
 from collections.abc import Mapping, Sequence

@@ -5,9 +5,8 @@ therefore computed at the substation's tariff from a plan that must be feasible 
 bid, so a site does best by committing to its cheapest plan.
 
 A site's *stand-alone cost* is what it would pay if it traded alone at the substation's tariff. A
-site's *bid* is its secret-shared optimisation problem, to which it commits at gate closure. Its
-part ``alone`` is the stand-alone plan, and ``curved`` selects the variables with a quadratic cost.
-A value at *scale* ``2**k`` is a fixed-point integer with ``k`` fractional bits.
+bid's part ``alone`` is the stand-alone plan, and ``curved`` selects the variables with a quadratic
+cost.
 """
 
 from dataclasses import replace

@@ -2,8 +2,7 @@
 
 They are pure functions, so that they can run as jobs outside the sites' state machine.
 
-The sites take part in exchange ADMM. A site's *target* is the demand towards which the ADMM penalty
-pulls it.
+The sites take part in exchange ADMM.
 """
 
 from dataclasses import replace

@@ -1,18 +1,7 @@
 """The private numbers of the sites of one process, and the vectors that they share.
 
 Each site signs and shares its own messages. Their numbers are kept in one array only to avoid
-repeating the same arithmetic site by site. In array shapes, the axis *part* is active, then
-reactive power.
-
-A site's *state* is its ADMM iterate: its demand plus its price divided by its penalty. A site's
-*target* is the demand towards which the ADMM penalty pulls it. An iteration maps its *start state*
-to an *updated state* by one ADMM update without acceleration; their difference is the *residual*. A
-*mixing* is a step of Anderson acceleration, which combines past updated states. A site's *proof* is
-its plan with the Lagrange multipliers that show it to be optimal. A *site gap* is a site's part of
-the optimality gap: what its best response to the prices would save it. In a *spot check*, every
-site proves that its inputs to some past iterations follow from the problem to which it committed.
-The *ray* is the congestion part of the prices, which serves as a Farkas certificate of
-infeasibility.
+repeating the same arithmetic site by site.
 """
 
 from collections.abc import Callable, Mapping, Sequence

@@ -1,8 +1,7 @@
 """The outcome of a day for a site process, and its journal records [sealed 4.6].
 
-A *site process* runs one or more sites. An *attempt* is one run of the day's protocol; a timeout or
-a restart can begin another. The *certificate task* is its last MPC computation, in which each site
-proves that its plan is feasible and optimal.
+A *site process* runs one or more sites. The *certificate task* is an attempt's last MPC
+computation, in which each site proves that its plan is feasible and optimal.
 """
 
 from typing import Any

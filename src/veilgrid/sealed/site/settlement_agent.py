@@ -3,14 +3,6 @@
 At gate closure it submits no bid, only the seeds of its one-time pads; this is its *commitment*. At
 the end, all payments are output to it under its one-time pads, in the same round in which each site
 receives its own.
-
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A *bid* is the problem to which a site commits at gate closure. An *attempt* is one
-run of the day's protocol; a timeout or a restart can begin another. The ``day_config`` lists the
-day's participants, their keys and ``degree``, the number of parties that may be corrupt. A *price
-unit* is the highest tariff, rounded up to a power of two. A state machine performs no I/O:
-``handle`` takes an event and returns effects, which send a message, write to the journal, set a
-timer or output the outcome.
 """
 
 from collections.abc import Mapping, Sequence

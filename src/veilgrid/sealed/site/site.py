@@ -5,19 +5,6 @@ own messages; grouping only lets their small subproblems be solved together. Thi
 messages. The numerical state is in :mod:`._private_state`, and the solvers are in
 :mod:`._local_solver`.
 
-A *task* is one of the consecutive MPC computations that make up a day. A site's *bid* is its
-secret-shared optimisation problem, to which it commits at gate closure. A site's *state* is its
-ADMM iterate: its demand plus its price divided by its penalty. A site's *proof* is its plan with
-the Lagrange multipliers that show it to be optimal. A *site gap* is a site's part of the optimality
-gap: what its best response to the prices would save it. In a *spot check*, every site proves that
-its inputs to some past iterations follow from its bid. The *ray* is the congestion part of the
-prices, which serves as a Farkas certificate of infeasibility. A site's *fallback* is its
-uncoordinated schedule, which it follows if it is excluded. An *attempt* is one run of the day's
-protocol; a timeout or a restart can begin another. The ``day_config`` lists the day's participants,
-their keys and ``degree``, the number of parties that may be corrupt. A state machine performs no
-I/O: ``handle`` takes an event and returns effects, which send a message, write to the journal, set
-a timer or output the outcome.
-
 A site's shares and one-time pads are expanded from *seeds*, which it sends to the parties with its
 bid. The *certificate* is the last task, which checks the proofs and outputs the payments. Amounts
 are shared in multiples of the *price unit*, the highest tariff rounded up to a power of two. In a

@@ -18,9 +18,7 @@ A *scheme* is a way to coordinate the sites: ``alone`` (no coordination), ``cent
 ``ledger`` (a central plan that validators verify), ``exchange`` (exchange ADMM), ``neighbour`` (the
 same without a coordinator, also with a ledger), ``masked`` (exchange ADMM on randomly transformed
 subproblems, whose linear cost is c') and ``sealed`` (exchange ADMM under MPC). Under ``neighbour``,
-a refusing site attacks the paper's consensus ADMM between adjacent buses. A site's *bid* is the
-optimisation problem to which it commits at gate closure. A site's *fallback* is its uncoordinated
-schedule, which it follows if it is excluded.
+a refusing site attacks the paper's consensus ADMM between adjacent buses.
 """
 
 from collections.abc import Callable

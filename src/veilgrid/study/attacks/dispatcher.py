@@ -2,9 +2,7 @@
 
 The planner schedules the site's generation as if it were cheaper by a *premium*, and pays that
 premium at the expense of all others. Under the schemes with a ledger, validators check an
-optimality *certificate* of the plan, which is a bound on its duality gap. In the `masked` scheme,
-sites hide their ADMM subproblems by a random affine transformation, untrusted *workers* solve them,
-and *validators* check the solutions on a pBFT ledger.
+optimality *certificate* of the plan, which is a bound on its duality gap.
 
 The other schemes are ``alone`` (no coordination), ``central`` (one planner), ``exchange`` (ADMM
 with a coordinator) and ``neighbour`` (ADMM without one). The ``target`` of a certified plan holds

@@ -1,13 +1,4 @@
-"""Attacks on `sealed`, carried out by running its parties and sites [sealed 8.1].
-
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A site's *bid* is its secret-shared optimisation problem, to which it commits at
-gate closure. A site's *fallback* is its uncoordinated schedule, which it follows if it is excluded.
-A *task* is one of the consecutive MPC computations that make up a day. The *network step* is the
-ADMM update that projects the sites' states onto the network's limits and yields the prices. An
-*attempt* is one run of the day's protocol; a timeout or a restart can begin another. The
-*certificate* is the final check that the plan is feasible and optimal.
-"""
+"""Attacks on `sealed`, carried out by running its parties and sites [sealed 8.1]."""
 
 from typing import Any, Final
 

@@ -7,15 +7,6 @@ The outcome is derived from the payments, the status and the identified culprits
 * ``colluding-dispatcher``: nobody dispatches here; the nearest to it is a computing party, which
   alters its message in the network step and signs the altered message.
 * ``refusing-site``: a site stops responding.
-
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A *task* is one of the consecutive MPC computations that make up a day. A site's
-*bid* is its secret-shared optimisation problem, to which it commits at gate closure. A site's
-*fallback* is its uncoordinated schedule, which it follows if it is excluded. A site's *state* is
-its ADMM iterate: its demand plus its price divided by its penalty. The *network step* is the ADMM
-update that projects the sites' states onto the network's limits and yields the prices. A *site gap*
-is a site's part of the optimality gap: what its best response to the prices would save it. An
-*attempt* is one run of the day's protocol; a timeout or a restart can begin another.
 """
 
 from collections.abc import Callable, Mapping

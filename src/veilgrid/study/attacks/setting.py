@@ -1,8 +1,6 @@
 """The setting and the result types that all attacks share [masked 7].
 
-A *scheme* is a way to coordinate the sites' schedules; `sealed` is the one that uses MPC. A site's
-*fallback* is its uncoordinated schedule, which it follows if it is excluded. A *stand-alone* cost
-is the cost if every site plans by itself.
+A *stand-alone* cost is the cost if every site plans by itself.
 """
 
 from collections.abc import Collection

@@ -3,13 +3,8 @@
 Every number that these strategies share is within range, and the site proves what it is asked to
 prove as well as it can.
 
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A *task* is one of the consecutive MPC computations that make up a day. A site's
-*state* is its ADMM iterate: its demand plus its price divided by its penalty. A *mixing* is a step
-of Anderson acceleration, which combines past updated states. Before each mixing, a site shares its
-subproblem solution, which ends with its state after the ADMM update. A *site gap* is a site's part
-of the optimality gap: what its best response to the prices would save it. A value at *scale*
-``2**k`` is a fixed-point integer with ``k`` fractional bits.
+Before each mixing, a site shares its subproblem solution, which ends with its state after the ADMM
+update.
 """
 
 from collections.abc import Callable

@@ -5,12 +5,10 @@
 The audit of the masked scheme attacks the masked problems (:mod:`veilgrid.study.leakage.masked`).
 For the schemes in plain text it scores what their messages disclose.
 
-In the `masked` scheme, sites hide their ADMM subproblems by a random affine transformation,
-untrusted *workers* solve them, and *validators* check the solutions on a pBFT ledger. In the
-`sealed` scheme, ADMM runs under MPC. The schemes in plain text are ``alone`` (no coordination),
-``central`` (one planner), ``ledger`` (a central plan on a public ledger), ``exchange`` (ADMM with a
-coordinator) and ``neighbour`` (the same with sums passed between adjacent buses, also with a
-ledger). A site's *bid* is its optimisation problem.
+In the `sealed` scheme, ADMM runs under MPC. The schemes in plain text are ``alone`` (no
+coordination), ``central`` (one planner), ``ledger`` (a central plan on a public ledger),
+``exchange`` (ADMM with a coordinator) and ``neighbour`` (the same with sums passed between adjacent
+buses, also with a ledger).
 """
 
 from collections.abc import Callable

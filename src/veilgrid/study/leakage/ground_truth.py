@@ -3,11 +3,8 @@
 It is read from the plan or reconstructed from the secret shares of all parties. Attacks never use
 it.
 
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A *task* is one of the consecutive MPC computations that make up a day. A *view* is
-everything that a participant receives. In a solution task, sites share the solutions of their ADMM
-subproblems; the public output ``products`` then holds the inner products of the ADMM residuals. A
-site's *fallback* is its uncoordinated schedule, which it follows if it is excluded.
+In a solution task, sites share the solutions of their ADMM subproblems; the public output
+``products`` then holds the inner products of the ADMM residuals.
 
 In the last task, each site *proves* a plan optimal; on an infeasible day it proves which plan
 relieves the limits most. A *client* is the name under which a site submits to one task. A result's

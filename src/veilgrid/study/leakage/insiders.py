@@ -4,13 +4,9 @@ A curious site, or one that lies once, infers the others' total demand from its 
 uses other public parameters than the rest, to provoke messages that might leak a bid. A thief
 obtains old messages, journals and long-term keys. Each attack is scored against a blind guess.
 
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A site's *bid* is its secret-shared optimisation problem, to which it commits at
-gate closure. A site's *state* is its ADMM iterate: its demand plus its price divided by its
-penalty. A site shares a vector as a public correction and encrypted seeds; the correction plus the
-expansions of all seeds is the vector. A *price unit* is the highest tariff, rounded up to a power
-of two. The labels of roles, quantities and tests are values in ``audit --json``, so their wording
-is fixed.
+A site shares a vector as a public correction and encrypted seeds; the correction plus the
+expansions of all seeds is the vector. The labels of roles, quantities and tests are values in
+``audit --json``, so their wording is fixed.
 """
 
 from collections.abc import Mapping, Sequence

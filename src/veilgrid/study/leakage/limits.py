@@ -4,11 +4,9 @@ Each such output is an equation in all demands of one interval [sealed 8.2]. The
 rounded. The positive controls solve the same equations with the exact values, which shows what the
 rounding protects.
 
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A *view* is everything that a participant receives. On an infeasible day, the public
-output ``unmet`` lists the limits that cannot be met; otherwise ``electrical`` holds the extremes of
-the AC power flow. The labels of roles, quantities and tests are values in ``audit --json``, so
-their wording is fixed.
+On an infeasible day, the public output ``unmet`` lists the limits that cannot be met; otherwise
+``electrical`` holds the extremes of the AC power flow. The labels of roles, quantities and tests
+are values in ``audit --json``, so their wording is fixed.
 """
 
 from collections.abc import Sequence

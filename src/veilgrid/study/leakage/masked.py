@@ -3,15 +3,14 @@
 The day is run while each role's view is recorded. The views are attacked with
 :mod:`veilgrid.study.leakage.unmasking`, and the results are scored against the true data.
 
-In the `masked` scheme, sites hide their ADMM subproblems by a random affine transformation,
-untrusted *workers* solve them, and *validators* check the solutions on a pBFT ledger. H', c', G'
-and h' are the Hessian, linear cost, constraint matrix and bounds after the substitution ``x = N R y
-+ x0``, where ``N`` spans the null space of the equality constraints and ``R`` is random. As further
-*options*, a site can scale and permute the rows of G' and add redundant *decoy* rows. The *recovery
-rows* are the rows of ``N R`` with which the coordinator computes a site's net demand. A *span* is
-the range of a site's variables that holds one quantity (``group``) of one device. A site's *form*
-is its subproblem as a quadratic program before masking, and a *key* is one random mask. The labels
-of roles, quantities and tests are values in ``audit --json``, so their wording is fixed.
+H', c', G' and h' are the Hessian, linear cost, constraint matrix and bounds after the substitution
+``x = N R y + x0``, where ``N`` spans the null space of the equality constraints and ``R`` is
+random. As further *options*, a site can scale and permute the rows of G' and add redundant *decoy*
+rows. The *recovery rows* are the rows of ``N R`` with which the coordinator computes a site's net
+demand. A *span* is the range of a site's variables that holds one quantity (``group``) of one
+device. A site's *form* is its subproblem as a quadratic program before masking, and a *key* is one
+random mask. The labels of roles, quantities and tests are values in ``audit --json``, so their
+wording is fixed.
 """
 
 from collections import deque

@@ -4,9 +4,8 @@ Only participants hold masked data. An outsider reads the ledger (names, digests
 settled payments), knows the tariff and the network, meters the substation, and sees the lengths of
 encrypted messages.
 
-In the `masked` scheme, sites hide their ADMM subproblems by a random affine transformation,
-untrusted *workers* solve them, and *validators* check the solutions on a pBFT ledger. H', c', G'
-and h' are the Hessian, linear cost, constraint matrix and bounds of a transformed problem.
+H', c', G' and h' are the Hessian, linear cost, constraint matrix and bounds of a transformed
+problem.
 """
 
 from typing import NamedTuple

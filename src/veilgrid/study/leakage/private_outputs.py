@@ -5,12 +5,7 @@ A pad is the sum of the expansions of several seeds, which the site sends with i
 values and some of the seeds. It removes its known part of the pads, subtracts consecutive tasks,
 and fits the remainder by regression.
 
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A *task* is one of the consecutive MPC computations that make up a day. A *view* is
-everything that a participant receives. The *ray* is the congestion part of the prices, which serves
-as a Farkas certificate of infeasibility. The *certificate* is the final check that the plan is
-feasible and optimal. The *settlement agent* collects and pays out the sites' payments. The labels
-of roles, quantities and tests are values in ``audit --json``, so their wording is fixed.
+The labels of roles, quantities and tests are values in ``audit --json``, so their wording is fixed.
 """
 
 from collections.abc import Sequence

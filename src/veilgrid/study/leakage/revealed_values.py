@@ -5,10 +5,7 @@ together. Four attackers solve these for one site: an observer of the public out
 with the public parameters and the payments, another site with its own data, and, as a positive
 control, all other sites together.
 
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A *view* is everything that a participant receives. A *row* is one linear network
-constraint: a voltage limit, or one side of the polygon that approximates a branch rating. The
-labels of roles, quantities and tests are values in ``audit --json``, so their wording is fixed.
+The labels of roles, quantities and tests are values in ``audit --json``, so their wording is fixed.
 
 Among the public outputs, ``binding`` is the active set, ``products`` holds the inner products of
 the ADMM residuals, and ``stiffer`` and ``softer`` list the intervals whose penalties rise and fall.

@@ -4,16 +4,13 @@ The day is run with all messages recorded (:mod:`veilgrid.study.leakage.views`).
 those that break linearly transformed problems (direct reading, least squares, the slack identity,
 correlation and re-identification), plus those that are specific to a role's view [sealed 8.2].
 
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A *task* is one of the consecutive MPC computations that make up a day. A site's
-*bid* is its secret-shared optimisation problem, to which it commits at gate closure. The *slack
-identity* says that a bound minus the plan is the constraint's slack, which a linear mask does not
-hide. A *blind guess* uses no view at all. A *positive control* is an attack with more data than any
-role has; its success shows that the attack works. The role ``payer`` is the settlement agent, which
-learns all payments. Up to ``degree`` parties may collude. A site's input is the sum of a public
-*correction* and the expansions of *seeds*, of which each party holds only some. Its *shape* is the
-public structure of its problem. In the public outputs, ``binding`` is the active set. The labels of
-roles, quantities and tests are values in ``audit --json``, so their wording is fixed.
+The *slack identity* says that a bound minus the plan is the constraint's slack, which a linear mask
+does not hide. A *blind guess* uses no view at all. A *positive control* is an attack with more data
+than any role has; its success shows that the attack works. The role ``payer`` is the settlement
+agent, which learns all payments. Up to ``degree`` parties may collude. A site's input is the sum of
+a public *correction* and the expansions of *seeds*, of which each party holds only some. In the
+public outputs, ``binding`` is the active set. The labels of roles, quantities and tests are values
+in ``audit --json``, so their wording is fixed.
 """
 
 from collections.abc import Sequence

@@ -2,10 +2,8 @@
 
 They compare the views of two days with different secrets, and one view with uniform numbers.
 
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A *view* is everything that a party receives. A *task* is one of the consecutive MPC
-computations that make up a day. Private outputs are opened under one-time pads. The labels of
-roles, quantities and tests are values in ``audit --json``, so their wording is fixed.
+Private outputs are opened under one-time pads. The labels of roles, quantities and tests are values
+in ``audit --json``, so their wording is fixed.
 """
 
 from collections.abc import Sequence

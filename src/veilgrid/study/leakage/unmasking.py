@@ -4,12 +4,10 @@ They use only what a worker holds (H', c', G', h') and what anybody can assume a
 devices inject or consume, the number of intervals is known, and tariffs are public. Only the audit
 uses them.
 
-In the `masked` scheme, sites hide their ADMM subproblems by a random affine transformation,
-untrusted *workers* solve them, and *validators* check the solutions on a pBFT ledger. H', c', G'
-and h' are the Hessian, linear cost, constraint matrix and bounds after the substitution ``x = N R y
-+ x0``, where ``N`` spans the null space of the equality constraints and ``R`` is random. A *decoy*
-is a redundant row that a site adds to G'. In array shapes, the axis *masked* runs over the
-variables ``y``.
+H', c', G' and h' are the Hessian, linear cost, constraint matrix and bounds after the substitution
+``x = N R y + x0``, where ``N`` spans the null space of the equality constraints and ``R`` is
+random. A *decoy* is a redundant row that a site adds to G'. In array shapes, the axis *masked* runs
+over the variables ``y``.
 """
 
 from typing import NamedTuple

@@ -3,10 +3,7 @@
 A view is everything that a participant receives or can compute from it: a party's shares of the
 sites' inputs, all its incoming messages, and the public outputs.
 
-In the `sealed` scheme, sites secret-share their data among computing parties, which plan a day by
-ADMM under MPC. A *task* is one of the consecutive MPC computations that make up a day. Private
-outputs are *padded*, that is, opened under a one-time pad of their recipient. The *settlement
-agent* collects and pays out the sites' payments.
+Private outputs are *padded*, that is, opened under a one-time pad of their recipient.
 """
 
 from collections.abc import Callable, Sequence

@@ -1,10 +1,7 @@
 """Dishonest participants of a masked day, for simulations and attacks [masked 7, 10].
 
-In the `masked` scheme, sites hide their ADMM subproblems by a random affine transformation,
-untrusted *workers* solve them, and *validators* check the solutions on a pBFT ledger. In each step,
-the operator sends prices to the sites, and each site announces the digest of its new transformed
-linear cost, c'. A state machine performs no I/O: ``handle`` takes an event and returns effects,
-which send a message, write to the journal, set a timer or output the outcome.
+In each step, the operator sends prices to the sites, and each site announces the digest of its new
+transformed linear cost, c'.
 """
 
 from collections.abc import Iterable, Mapping

@@ -1,8 +1,6 @@
 """Simulate a whole masked day with all its participants and injected faults [masked 10].
 
-In the `masked` scheme, sites hide their ADMM subproblems by a random affine transformation,
-untrusted *workers* solve them, and *validators* check the solutions on a pBFT ledger. The
-*operator* coordinates the day, and the ``membership`` lists its participants and settings. The
+The *operator* coordinates the day, and the ``membership`` lists its participants and settings. The
 *world* is the deterministic simulator that runs all their state machines. A *canary* is a
 recognisable secret that must never appear in a message. The adversary ``twins`` runs two copies of
 a validator under one identity, so that it equivocates.

@@ -1,8 +1,5 @@
 """The TOML file that describes the faults of a simulated day, and its validation [masked 10].
 
-In the `masked` scheme, sites hide their ADMM subproblems by a random affine transformation,
-untrusted *workers* solve them, and *validators* check the solutions on a pBFT ledger.
-
 The fields are the file's keys. ``[weather]`` holds the random network faults and crashes,
 ``storm_steps`` is the number of events for which they last, and each ``[[liar]]`` is a Byzantine
 participant. A ``twins`` validator runs two copies under one identity, so that it equivocates. A
