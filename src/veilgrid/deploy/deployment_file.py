@@ -72,7 +72,7 @@ class ProcessEntry(msgspec.Struct, frozen=True, kw_only=True):
     host
         The address that others dial.
     port
-        The port on which it listens; None for a process that only dials out.
+        The port on which it listens; absent for a process that only dials out.
     verify_key : 64 hexadecimal digits
         Its public signing key.
     buses
@@ -139,31 +139,33 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     service_offset
         Any value but 0 turns real-time control and billing on.
     min_group_size
-        No sum over fewer site processes is revealed.
+        No joint plan, live signal or day-ahead sum covers fewer site processes. It is at least 3.
     member_power_max_kw
         The largest import or export for each bus that a member may put into a sum or a bill.
         It also bounds the range of power that a member declares for a plan.
     signal_period_s, signal_noise_kw
-        The time between two live signals, and the standard deviation of the noise that is added to
-        the community's demand before it is cleared.
+        The time between two live signals, 1 to 900, and the standard deviation of the noise that is
+        added to the community's demand before it is cleared, 0 to 100. Lower values reveal more.
     substation_meter
-        The site process that reports the live meter at the substation, if there is one.
+        The site process that reports the live meter at the substation, if there is one. Its reading
+        then replaces forecasts in the live signal.
     absent_reserve_kw
         The import or export for which the network limits keep a margin at each bus that is excluded
         from a plan.
     risk
-        The accepted fraction of intervals that violate a network limit; 0 turns operating envelopes
-        off.
+        The accepted fraction of intervals that violate a network limit, such as 0.01. It sets the
+        margins of the operating envelopes; 0 stands for 0.05.
     community_price, network_fee, membership_fee, vat_percent, sharing_key, currency
         The billing rules, written as the options of ``veilgrid bill``. The sharing key is the rule
         that allocates feed-in to consumers; its value ``repeated`` is water-filling.
     shared_only, separate_directions
         Whether bills leave the energy that is not shared to the members' suppliers, and whether
-        import and feed-in within one interval both count instead of being netted.
+        import and feed-in within one interval both count instead of being netted. ``init`` sets the
+        latter.
     share_grid_energy
         Whether a battery may feed in energy that it has charged from the grid.
     billing_period, billing_wait_hours
-        What one bill covers, and how long after its end it waits for missing readings.
+        What one bill covers, and how long after its end it waits for missing readings, at most 720.
     changing_sources
         Whether a committee's parties accept the meters that the coordinator adds and removes.
     hosted_members
