@@ -22,6 +22,7 @@ from veilgrid.deploy.daily.messages import (
     Reading,
     toml_text,
 )
+from veilgrid.deploy.daily.ports import PlanRequest
 from veilgrid.deploy.daily.prices import inputs_topic, price_topic, prices_of, reading_topic
 from veilgrid.deploy.daily.public_parameters import declared_shape, make_declaration
 from veilgrid.deploy.daily.sources import InputsFile, Source, charter_inputs
@@ -279,6 +280,21 @@ def test_a_bug_in_a_planning_run_does_not_end_the_process_that_holds_the_log(
     result = community.planner("party-1").plan(request)
     assert (result.code == EXIT_BUG, result.is_final) == (False, False)
     assert "has met a bug" in community.registries["party-1"].status.warnings[0]
+
+
+def test_a_new_schedule_does_not_reset_the_status_of_a_run_that_is_being_served(
+    community: Community, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A party that has moved builds its schedule again."""
+    planner, registry = community.planner("party-1"), community.registries["party-1"]
+
+    def serve_after_the_end(_: object) -> None:
+        registry.update(day=f"street on {NEXT.name}", state="ended")
+        planner.report_wait(NEXT, {})
+
+    monkeypatch.setattr(planner, "_attempt", serve_after_the_end)
+    planner.plan(PlanRequest(run=NEXT, until_s=0.0))
+    assert registry.status.state == "ended"
 
 
 def test_absent_and_faulty_members_are_left_out_with_a_reserve(community: Community) -> None:

@@ -138,7 +138,7 @@ class Street:
         self.waits_s: list[float] = []
         self.missed: list[str] = []
         self.taken: dict[str, str] = {}
-        self.live_hours = 0
+        self.live_hours = self.local_hours = 0
         self.counter_messages: list[str] = []
         self.clock = ShiftedClock(folder / "clock")
         self.close_gate(0)
@@ -446,6 +446,7 @@ class Street:
         devices = [device for name in names for device in self.homes[name].household.appliances]
         counts = {self.setpoints.get(device, {}).get("contributors") for device in devices}
         self.live_hours += len(names) in counts
+        self.local_hours += counts == {None}
         for name in self.programme.members(number):
             self.homes[name].obey(self.setpoints if name in names else {})
         for time_s in np.arange(start_s, start_s + 3600, _QUARTER_S).tolist():
@@ -675,7 +676,8 @@ def main(count: int, folder: Path) -> None:
     members_mb = [mb for node, mb in street.peak_mb.items() if node.endswith("-site")]
     print(
         "the operator and its party are replaced, and a day that needs the new party is planned\n"
-        f"{len(waits_s)} signals, {len(street.missed)} missed: median {np.median(waits_s):.1f} s\n"
+        f"{len(waits_s)} signals, {len(street.missed)} missed: median {np.median(waits_s):.1f} s; "
+        f"in {street.local_hours} hours all devices were left to their own control\n"
         f"{usage.ru_utime + usage.ru_stime:.0f} CPU s; a member's process had at most "
         f"{max(members_mb, default=np.nan):.0f} MB resident"
     )

@@ -239,6 +239,7 @@ class Planner:
         self.listener: Listener | None = None
         self.result: dict[str, Any] = {}
         self._logged: set[str] = set()
+        self._running_id = ""
 
     def output_folder(self, settings: Settings) -> Path:
         """Return the folder for result files."""
@@ -289,6 +290,7 @@ class Planner:
 
     def plan(self, request: PlanRequest) -> PlanResult:
         """Attempt a planning run, and log and show its failure."""
+        self._running_id = request.run.run_id
         try:
             return self._attempt(request)
         except RunAborted as error:
@@ -300,6 +302,7 @@ class Planner:
             self._registry.update(warnings=(str(error),))
             return PlanResult(getattr(error, "exit_code", SetupError.exit_code), is_final=False)
         finally:
+            self._running_id = ""
             gc.unfreeze()  # Each run freezes its objects, whose cycles would otherwise pile up.
             gc.collect()
 
@@ -312,6 +315,8 @@ class Planner:
 
     def report_wait(self, run: PlanningRun, missing: dict[str, str]) -> None:
         """Show for whom or what a run waits."""
+        if run.run_id == self._running_id:  # The run has outlived a restart of the log's machine.
+            return
         if self._registry.status.day != run.name:
             self._logged.clear()
             self._registry.update(day=run.name, state="waiting", left_out={}, warnings=())
