@@ -117,7 +117,7 @@ def test_an_invalid_change_is_not_proposed(community: ChangingCommunity) -> None
         with pytest.raises(InputError, match=message):
             community.call("charter", arguments[0], "dso", *arguments[1:])
     with pytest.raises(InputError, match="charter replace"):
-        veilgrid("key", "rotate", community.dso, "party-1", "--signature")
+        veilgrid("key", "rotate", community.dso, "coop-party", "--signature")
     assert not community.state().proposals
 
 
@@ -201,6 +201,8 @@ def test_a_party_is_added_and_flexibility_is_offered(community: ChangingCommunit
     lose_host(community, "dso")  # Four of five parties must approve, so the new one is needed.
     values = ("flexibility.sources=town-party,operator", "flexibility.price_per_kwh=0.9")
     change = community.call("charter", "set", "town", *values)
+    shown = community.call("charter", "show", "coop")["pending"][0]["details"]
+    assert "flexibility.price_per_kwh: null -> 0.9" in shown
     assert community.approve(change, "coop", "third")["approvals_missing"] == 1
     community.approve(change, "fourth")
     rules = community.state("anna").charters[-1].charter.deployment

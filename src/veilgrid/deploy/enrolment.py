@@ -270,7 +270,8 @@ def write_bundles(folder: Path, change: bytes = b"") -> list[Path]:
             data = folder / SITES_FOLDER / node
             template = newer_template_folder(data) if newer_template_folder(data).is_dir() else data
             files |= {f"{SITES_FOLDER}/{node}/{path.name}": path for path in template.glob("[!.]*")}
-        if files:
+        # A later member has no process file here, and keeps the bundle that holds its admission.
+        if any(name.startswith("nodes/") and path.is_file() for name, path in files.items()):
             contents = {name: path.read_bytes() for name, path in files.items() if path.is_file()}
             contents |= {_CHANGE_FILE: change} if change else {}
             paths.append(folder / BUNDLES_FOLDER / f"{request.organisation}{BUNDLE_SUFFIX}")

@@ -37,7 +37,6 @@ if TYPE_CHECKING:
 RotationStep = Literal["introduce", "switch", "retire"]
 RENEW_DAYS: Final = 7.0
 _DAY_S: Final = 86_400
-_SUCCESSION: Final = "use `veilgrid charter replace`, or for a member `veilgrid member restore`"
 _CURRENT_CA, _NEXT_CA, _FORMER_CA = "authority", "authority-next", "authority-former"
 
 
@@ -169,7 +168,7 @@ class KeyFolder:
         return [entry.node for entry in selected]
 
     def rotate_signing_keys(
-        self, nodes: Sequence[str], valid_days: float = VALID_DAYS
+        self, nodes: Sequence[str], valid_days: float = VALID_DAYS, *, has_charter: bool = False
     ) -> list[str]:
         """Give processes new signing keys and certificates, and update the membership file.
 
@@ -195,17 +194,19 @@ class KeyFolder:
             for entry in selected
             if entry.node in remote
         ]
-        if any(read_settings(path).state.exists(LOG_BASE) for path in node_files(self.folder)):
-            problem = "is known to the community's log by its key"
-            findings += [Finding(node, problem, _SUCCESSION) for node in nodes]
+        if not has_charter and any(self.folder.glob(f"state/*/{LOG_BASE.pattern}")):
+            problem = "is known by its key to a log that the parties have not founded yet"
+            findings += [Finding(node, problem, "start them first") for node in nodes]
         if findings:
             raise InputError(findings)
         authority = Authority.load(self.folder / _CURRENT_CA)
         path = self.folder / DEPLOYMENT_FILE
         text = path.read_text(encoding="utf-8")
         for entry in selected:
-            signer = fresh_signer()
-            self._write_secret(self.keys / f"{entry.node}.seed", signer.seed)
+            signer, seed = fresh_signer(), self.keys / f"{entry.node}.seed"
+            if has_charter:  # The log keeps the old key unless the parties approve the new one.
+                write_private(seed.with_suffix(".former-seed"), seed.read_bytes())
+            self._write_secret(seed, signer.seed)
             text = text.replace(entry.verify_key, signer.verify_key.hex())
             authority.issue(
                 self.keys,

@@ -20,6 +20,7 @@ from veilgrid.deploy.keys import KeyFolder, KeyState, RotationStep
 from veilgrid.deploy.log.folder import export, install, log_id
 from veilgrid.deploy.log.records import is_run_by_operator
 from veilgrid.deploy.members.descriptions import community_id
+from veilgrid.deploy.members.edited_rules import check_rotation
 from veilgrid.deploy.members.host import Host, community_host
 from veilgrid.deploy.settings import ROLES, ProcessEntry, Role, read_settings
 from veilgrid.errors import Finding, InputError
@@ -121,8 +122,12 @@ def rotate(
     if signature and not nodes:
         advice = "a new signing key is a new identity: do it for one process at a time"
         raise InputError([Finding("NODE", "is missing for --signature", advice)])
-    keys = KeyFolder.open(folder, _processes(community_host(folder)))
-    rotated = (keys.rotate_signing_keys if signature else keys.rotate)(nodes, valid_days)
+    keys = KeyFolder.open(folder, _processes(host := community_host(folder)))
+    rotated = (
+        _rotate_signing_keys(keys, host, nodes, valid_days)
+        if signature
+        else keys.rotate(nodes, valid_days)
+    )
     bundles = pack_bundles(folder)
     if as_json:
         click.echo(json.dumps({"rotated": rotated, "signature": signature}))
@@ -274,6 +279,22 @@ def parse_hex_option(option: str, text: str, length_min: int = NONCE_LENGTH_MIN)
         problem = f"expected {2 * length_min} hexadecimal digits or more"
         raise InputError([Finding(option, problem)])
     return content
+
+
+def _rotate_signing_keys(
+    keys: KeyFolder, host: Host | None, nodes: tuple[str, ...], valid_days: float
+) -> list[str]:
+    if host is None or host.best_informed() is None:
+        return keys.rotate_signing_keys(nodes, valid_days)
+    check_rotation(host, nodes)
+    rotated = keys.rotate_signing_keys(nodes, valid_days, has_charter=True)
+    click.echo(
+        f"warning: once restarted, {', '.join(rotated)} takes no part until the parties have "
+        "approved the new key and the next unplanned day has begun; unless it is proposed below, "
+        f"run `veilgrid charter propose {host.folder}`",
+        err=True,
+    )
+    return rotated
 
 
 def _processes(host: Host | None) -> list[ProcessEntry]:

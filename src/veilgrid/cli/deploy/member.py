@@ -17,6 +17,7 @@ import msgspec
 from veilgrid.cli.deploy.charter import FOLDER, JSON, SEED, progress_text
 from veilgrid.deploy.deployment_file import POWER_LIMIT_KW
 from veilgrid.deploy.members.add_device import add_device
+from veilgrid.deploy.members.edited_rules import list_members
 from veilgrid.deploy.members.host import Host, Outcome
 from veilgrid.deploy.members.invitations import VALID_DAYS, MemberInvitation, encode_invitation
 from veilgrid.deploy.members.join import leave_community
@@ -121,6 +122,7 @@ def restore(folder: Path, name: str, valid_days: float, as_json: bool) -> int:
 def add(folder: Path, request: Path, metering_point: str, power_kw: float, as_json: bool) -> int:
     """Approve a new member's REQUEST from `veilgrid join`; DIR is the operator's or a party's."""
     entry, bundle, outcome = add_member(folder, request, metering_point, power_kw)
+    list_members(Host.open(folder))
     if as_json:
         summary = {"node": entry.node, "buses": entry.buses, "bundle": str(bundle)}
         click.echo(json.dumps(summary | msgspec.structs.asdict(outcome)))
@@ -138,6 +140,7 @@ def add(folder: Path, request: Path, metering_point: str, power_kw: float, as_js
 def remove(folder: Path, node: str, as_json: bool) -> int:
     """Remove NODE, a member's name or its site process; DIR is the operator's or a party's."""
     node, outcome = remove_member(folder, node)
+    list_members(Host.open(folder))
     if as_json:
         click.echo(json.dumps({"removed": [node]} | msgspec.structs.asdict(outcome)))
     else:

@@ -89,15 +89,17 @@ def with_edits(host: Host, state: LogState) -> Charter:
     if not edited:
         advice = "`veilgrid charter set` changes a rule without editing a file"
         raise InputError([Finding(str(host.folder), "has no edits to propose", advice)])
-    known = {entry.node for item in state.charters for entry in item.charter.deployment.process}
-    added = {  # These come from `veilgrid key new`.
+    entries = {entry.node: entry for entry in charter.deployment.process}
+    changed = {  # `veilgrid key new` adds a process, and `key rotate --signature` changes a key.
         PROCESS_PREFIX + entry.node: entry
         for entry in host.main.deployment.process
         if PROCESS_PREFIX + entry.node in edited
-        and entry.node not in known
-        and (entry.role == "party" or is_run_by_operator(entry.node))
+        and (entry.role in ("operator", "party") or is_run_by_operator(entry.node))
+        and entry.verify_key not in {other.verify_key for other in entries.values()}
     }
-    if processes := [i for i in edited if i.startswith(PROCESS_PREFIX) and i not in added]:
+    for entry in changed.values():
+        entries[entry.node] = replace(entries.get(entry.node, entry), verify_key=entry.verify_key)
+    if processes := [i for i in edited if i.startswith(PROCESS_PREFIX) and i not in changed]:
         advice = "undo it, and use `veilgrid member`, `charter move` or `charter replace`"
         raise InputError(
             Finding(item, "cannot be changed by an edit", advice) for item in processes
@@ -108,8 +110,7 @@ def with_edits(host: Host, state: LogState) -> Charter:
     files = {name: data for name, data in charter.files.items() if name not in edited}
     files |= {name: data for name, data in own_files.items() if name in edited}
     rules["register_sha256"] = hashlib.sha256(files.get(PUBLIC_PARAMETERS_FILE, b"")).hexdigest()
-    entries = (*charter.deployment.process, *added.values())
-    deployment = msgspec.convert(rules | {"process": entries}, DeploymentFile)
+    deployment = msgspec.convert(rules | {"process": [*entries.values()]}, DeploymentFile)
     return _with_network_buses(Charter.of(deployment, charter.buses, files), charter)
 
 

@@ -85,6 +85,15 @@ def rules_of(deployment: DeploymentFile) -> dict[str, Any]:
     return {key: value for key, value in rules.items() if key != "process"}
 
 
+def flat_rules(deployment: DeploymentFile) -> dict[str, Any]:
+    """Return the settings as `charter set` names them, such as ``flexibility.sources``."""
+    rules: dict[str, Any] = {}
+    for key, value in rules_of(deployment).items():
+        is_table = isinstance(value, dict)
+        rules |= {f"{key}.{name}": value[name] for name in value} if is_table else {key: value}
+    return rules
+
+
 def pending_changes(state: LogState) -> list[Description]:
     """Return the changes that wait for approvals, oldest first."""
     descriptions = []
@@ -156,9 +165,9 @@ def risky_rules(deployment: DeploymentFile) -> list[str]:
 
 def _changed_rules(old: DeploymentFile, new: DeploymentFile) -> Iterator[tuple[str, str]]:
     """Yield the description of each changed rule, and its risk or an empty text."""
-    old_rules = rules_of(old)
-    for key, value in rules_of(new).items():
-        if value != (before := old_rules[key]):
+    old_rules, new_rules = flat_rules(old), flat_rules(new)
+    for key in old_rules | new_rules:
+        if (value := new_rules.get(key)) != (before := old_rules.get(key)):
             is_lowered = key in ("degree", *SAFER_WHEN_HIGHER) and (value or 0) < (before or 0)
             risk = "a lower value protects the members less" if is_lowered else RISKS.get(key, "")
             yield f"{key}: {_json(before)} -> {_json(value)}", risk

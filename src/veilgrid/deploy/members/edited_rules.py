@@ -4,19 +4,31 @@ A party then approves a change by installing it. That holds only with one join a
 members trust the operator anyway, and never for a change that weakens privacy.
 """
 
+from collections.abc import Sequence
 from itertools import pairwise
 
 import msgspec
+from msgspec.structs import replace
 
+from veilgrid.config import load
+from veilgrid.deploy.deployment_file import DeploymentFile, read_deployment, validate_deployment
 from veilgrid.deploy.enrolment import privacy_losses, reject_losses
-from veilgrid.deploy.log.changes import enact
-from veilgrid.deploy.log.records import ChangeCharter, Charter, Rejection, digest
+from veilgrid.deploy.folder_files import entry_text
+from veilgrid.deploy.log.changes import enact, is_key_rotation
+from veilgrid.deploy.log.records import (
+    ChangeCharter,
+    Charter,
+    Rejection,
+    digest,
+    is_run_by_operator,
+)
 from veilgrid.deploy.log.view import LogState
 from veilgrid.deploy.members.charter import checked_change, with_edits
 from veilgrid.deploy.members.edits import edited_items
 from veilgrid.deploy.members.host import Host, Outcome
 from veilgrid.deploy.members.rules import check_charter
-from veilgrid.errors import SetupError
+from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.pki import write_mounted
 
 
 def edited_change(host: Host) -> ChangeCharter | None:
@@ -34,8 +46,28 @@ def edited_change(host: Host) -> ChangeCharter | None:
 
 def propose_installed(host: Host) -> None:
     """Approve the edits with which a process starts, unless they weaken privacy."""
-    if (change := edited_change(host)) and not _losses(host.state(), change.charter):
-        host.propose(change)
+    if change := edited_change(host):
+        old = host.state().charters[-1].charter
+        if is_key_rotation(old, change.charter) or not _losses(old, change.charter):
+            host.propose(change)
+
+
+def check_rotation(host: Host, nodes: Sequence[str]) -> None:
+    """Raise an `InputError` unless new signing keys for some processes would need no notice."""
+    if (informed := host.best_informed()) is None:
+        return
+    state = informed[1]
+    old = state.charters[-1].charter
+    entries = [replace(e, verify_key="") if e.node in nodes else e for e in old.deployment.process]
+    new = Charter.of(replace(old.deployment, process=tuple(entries)), old.buses, old.files)
+    if not is_key_rotation(old, new) or not {e.node for e in entries}.issuperset(nodes):
+        problem = "only the operator's own processes can get new keys, and a party only if it is "
+        problem += "the single one of at least four"
+        advice = "use `veilgrid charter replace`, or for a member `veilgrid member restore`"
+        raise InputError([Finding(", ".join(nodes), problem, advice)])
+    if edited_items(host.main, state) or state.upcoming_charters(state.next_open_day):
+        problem = "has edited files or a coming charter, for which the new key would have to wait"
+        raise InputError([Finding(str(host.folder), problem, "see `veilgrid charter show DIR`")])
 
 
 def approve_bundled(
@@ -61,8 +93,29 @@ def approve_bundled(
         raise SetupError(f"the change in {where} is not possible: {rejection}")
     check_charter(change.charter)
     if not accepts_weaker_privacy:
-        reject_losses(_losses(state, change.charter), where)
+        reject_losses(_losses(state.charters[-1].charter, change.charter), where)
     return host.propose(change)
+
+
+def list_members(host: Host) -> None:
+    """Keep the members in the operator's ``deployment.toml`` current, since others may copy it."""
+    if host.main.me.role != "operator" or (state := _accepting_state(host)) is None:
+        return
+    own = read_deployment(path := host.main.deployment_path)
+    current = {entry.node: entry for entry in state.deployment_on(state.next_open_day).process}
+    entries = [
+        replace(entry, buses=current.get(entry.node, entry).buses)
+        for entry in own.process
+        if entry.role != "site" or is_run_by_operator(entry.node)
+    ]
+    entries += [member.entry() for member in state.members_on(state.next_open_day)]
+    if {(e.node, e.verify_key) for e in entries} == {(e.node, e.verify_key) for e in own.process}:
+        return
+    head = path.read_text(encoding="utf-8").partition("[[process]]")[0]
+    text = head + "\n".join(map(entry_text, entries))
+    updated = validate_deployment(load(text, DeploymentFile, str(path)), str(path))
+    if replace(updated, process=own.process) == own:  # Otherwise a table follows the processes.
+        write_mounted(path, text.encode())
 
 
 def _accepting_state(host: Host) -> LogState | None:
@@ -74,7 +127,7 @@ def _accepting_state(host: Host) -> LogState | None:
     return state if all(item.deployment.join_approvals == 1 for item in charters) else None
 
 
-def _losses(state: LogState, new: Charter) -> list[str]:
-    old = state.charters[-1].charter
+def _losses(old: Charter, new: Charter) -> list[str]:
     losses = privacy_losses(old.deployment, new.deployment)
-    return losses if old.parties == new.parties else [*losses, "the parties change"]
+    losses += [] if old.parties == new.parties else ["the parties change"]
+    return losses if old.operator == new.operator else [*losses, "the operator changes"]

@@ -10,7 +10,7 @@ import msgspec
 
 from veilgrid.deploy.log.folder import read_state, settings_on
 from veilgrid.deploy.log.records import Remove
-from veilgrid.deploy.members.edited_rules import propose_installed
+from veilgrid.deploy.members.edited_rules import list_members, propose_installed
 from veilgrid.deploy.members.edits import edit_warning, edited_items, is_unchanged
 from veilgrid.deploy.members.host import Host
 from veilgrid.deploy.members.invitations import load_issued
@@ -38,9 +38,12 @@ def serve_changes(settings: Settings, warn: Callable[[str], object]) -> Iterator
     stopped = threading.Event()
 
     def watch() -> None:
+        host = Host(settings.deployment_path.parent, (settings,))
         with contextlib.suppress(VeilgridError):  # The warning below names the edits.
-            propose_installed(Host(settings.deployment_path.parent, (settings,)))
+            propose_installed(host)
         while not stopped.is_set():
+            with contextlib.suppress(VeilgridError, OSError):  # No process relies on that list.
+                list_members(host)
             warn(check_edits(settings))
             stopped.wait(_CHECK_PERIOD_S)
 
