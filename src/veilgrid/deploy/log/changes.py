@@ -23,11 +23,13 @@ from veilgrid.deploy.log.records import (
     corrupt_max,
     digest,
     is_run_by_operator,
+    quorum,
 )
 from veilgrid.deploy.log.view import Enacted, LogState, Membership, add_days
 from veilgrid.errors import ConfigError
 
 _NODE: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
+_OWN_NODE: Final = re.compile(r"operator|(party|site)-[0-9]+")
 _KEY: Final = re.compile(r"[0-9a-f]{64}")
 _HOST: Final = re.compile(r"[A-Za-z0-9._:-]{1,253}")
 _TEXT_MAX: Final = 200
@@ -65,6 +67,25 @@ def end_membership(state: LogState, node: str) -> LogState | Rejection:
         return Rejection.UNKNOWN_NODE
     ended = replace(member, end_day=member.end_day or state.next_open_day)
     return replace(state, members=state.members | {node: ended})
+
+
+def is_key_rotation(old: Charter, new: Charter) -> bool:
+    """Return whether two charters differ only in keys that the operator's own folder has made.
+
+    Nobody new gains access, so this needs no notice. The old key of a party is gone, so the other
+    parties must be a quorum.
+    """
+    before, after = old.deployment.process, new.deployment.process
+    pairs = [(a, b) for a, b in zip(before, after, strict=False) if a != b]
+    party_count, rotated_count = len(old.parties), sum(a.role == "party" for a, _ in pairs)
+    return (
+        len(before) == len(after)
+        and all(_OWN_NODE.fullmatch(a.node) for a, _ in pairs)
+        and all(replace(b, verify_key=a.verify_key) == a for a, b in pairs)
+        and party_count - rotated_count >= quorum(party_count)
+        and (old.buses, old.files) == (new.buses, new.files)
+        and replace(new.deployment, process=before) == old.deployment
+    )
 
 
 def is_day(text: str) -> bool:
@@ -111,7 +132,8 @@ def _change_charter(
     old, new = latest.charter.deployment, charter.deployment
     if (old.scheme, old.zone) != (new.scheme, new.zone):
         return Rejection.FIXED_SETTING
-    notice_days = state.charter_on(state.today).deployment.notice_days
+    is_rotation = is_key_rotation(latest.charter, charter)
+    notice_days = 0 if is_rotation else state.charter_on(state.today).deployment.notice_days
     # A corrupt party can hold the log's time back while another is down, but not t + 1 clocks.
     clocks = sorted((state.clocks.get(party, 0) for party in state.parties()), reverse=True)
     today = max(state.today, state.day_at(clocks[corrupt_max(len(clocks))]))
@@ -140,9 +162,9 @@ def _check_successors(state: LogState, charter: Charter, start_day: str) -> Reje
     for entry in charter.deployment.process:
         if (entry.node, entry.role, entry.verify_key) in known:
             continue
-        # The operator's processes may keep their names with new keys. A party may not, because the
-        # old and the new one can both be needed to hand the log over.
-        is_successor = entry.role != "party" and any(
+        # The operator's processes may keep their names with new keys. A party that is replaced may
+        # not, because the old and the new one can both be needed to hand the log over.
+        is_successor = (entry.role != "party" or is_key_rotation(latest, charter)) and any(
             (entry.node, entry.role) == (node, role) for node, role, _ in known
         )
         if entry.verify_key in keys or (entry.node in names and not is_successor):
