@@ -41,8 +41,8 @@ from veilgrid.deploy.connectors.setup import connect_evcc, connect_home_assistan
 from veilgrid.deploy.daily.calendar import horizon_on
 from veilgrid.deploy.devices.wishes import Departure, Wishes, save_wishes
 from veilgrid.deploy.members.add_device import add_device
+from veilgrid.deploy.node.runner import running_services
 from veilgrid.deploy.service.meters import MeterHistory
-from veilgrid.deploy.service.runner import running_services
 from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.errors import HandshakeFailed, InputError, SetupError, TransportError
 from veilgrid.scenario.folders import open_scenario

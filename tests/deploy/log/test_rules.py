@@ -187,6 +187,7 @@ def test_the_operator_alone_admits_by_default_but_replaces_no_key() -> None:
     log.each(["operator"], Propose(join("cara", metering_point="DE1")))
     for change, rejection in (
         (join("dora", metering_point="DE1"), Rejection.METER_TAKEN),
+        (join("dora", metering_point="de 1"), Rejection.METER_TAKEN),
         (join("dora", "cara"), Rejection.BUS_TAKEN),
         (join("dora", "nowhere"), Rejection.BUS_TAKEN),
         (join("anna", "dora"), Rejection.NAME_TAKEN),

@@ -213,9 +213,7 @@ def _submit(
     bytes_max = MEMBER_BYTES_MAX if sender in state.members else HOST_BYTES_MAX
     if sum(len(data) + _TOPIC_OVERHEAD_BYTES for data in (*own, payload)) > bytes_max:
         return Rejection.TOO_MANY
-    submissions = topic.submissions | {sender: payload}
-    positions = topic.submitted_at | {sender: state.position}
-    return _with_topic(state, replace(topic, submissions=submissions, submitted_at=positions))
+    return _with_topic(state, replace(topic, submissions=topic.submissions | {sender: payload}))
 
 
 def _close(state: LogState, topic: TopicState, party: str) -> LogState:

@@ -208,7 +208,7 @@ def _join(
             return rejection
     others = [member for member in state.members.values() if member is not former]
     staying = [m.join for m in others if not m.end_day or m.end_day > first_day]
-    if join.metering_point and any(join.metering_point == m.metering_point for m in staying):
+    if _meter_key(join) and any(_meter_key(join) == _meter_key(other) for other in staying):
         return Rejection.METER_TAKEN
     taken = {bus for member in staying for bus in member.buses}
     # A bus that an approved charter adds can be joined from the start of that charter.
@@ -230,6 +230,11 @@ def _join(
             return new
         joined = new
     return _checked(joined, first_day) if first_day else joined
+
+
+def _meter_key(join: Join) -> bytes:
+    """Return a metering point without case and punctuation, whatever the version of Unicode."""
+    return re.sub(rb"[^a-z0-9\x80-\xff]", b"", join.metering_point.encode().lower())
 
 
 def _replace_key(state: LogState, change: ReplaceKey) -> LogState | Rejection:

@@ -89,15 +89,12 @@ class TopicState(_Part, frozen=True):
     ----------
     closed_at
         The position at which a quorum has closed it; None while it is open.
-    submitted_at
-        The position of each submission.
     reports
         The digest of each party's report, until the value is decided.
     """
 
     topic: Topic
     submissions: dict[str, bytes] = {}
-    submitted_at: dict[str, int] = {}
     closers: tuple[str, ...] = ()
     closed_at: int | None = None
     reports: dict[str, bytes] = {}

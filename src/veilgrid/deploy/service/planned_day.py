@@ -11,12 +11,12 @@ from veilgrid.control.bid import standalone_plan
 from veilgrid.control.day_ahead import SiteErrors, SiteSchedule, schedule_site
 from veilgrid.control.envelope import Envelope, ExchangeLimits, needs_envelopes
 from veilgrid.control.terms import SharingRules
+from veilgrid.deploy.daily.billing_rules import sharing_rules
 from veilgrid.deploy.daily.limits import exchange_limits_mw, network_limits
 from veilgrid.deploy.daily.messages import DailyInputs
 from veilgrid.deploy.daily.store import load_record
 from veilgrid.deploy.day_files import NO_PLAN_FILE
 from veilgrid.deploy.devices.mqtt_topics import unique_labels
-from veilgrid.deploy.service.billing.rules import sharing_rules
 from veilgrid.deploy.service.directory import member_buses
 from veilgrid.deploy.service.forecasts import LOAD, REACTIVE, error_key
 from veilgrid.deploy.settings import Settings

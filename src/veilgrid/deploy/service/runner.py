@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from veilgrid.deploy.connectors.connector import CONNECTOR, Connector
+from veilgrid.deploy.daily.billing_rules import billing_rules
 from veilgrid.deploy.day_files import reports_folder
 from veilgrid.deploy.devices.agent import DeviceAgent, StoredPlans
 from veilgrid.deploy.devices.http import device_handler
@@ -21,7 +22,6 @@ from veilgrid.deploy.devices.mqtt_link import DeviceLink
 from veilgrid.deploy.mqtt import Broker
 from veilgrid.deploy.node.health import ThreadServer
 from veilgrid.deploy.service.billing.bills import BILLS_FOLDER, Archive, BillRenderer
-from veilgrid.deploy.service.billing.rules import billing_rules
 from veilgrid.deploy.service.community import common_services
 from veilgrid.deploy.service.controller import Controller
 from veilgrid.deploy.service.flexibility.openadr import OpenAdrServer
