@@ -27,6 +27,7 @@ from veilgrid.deploy.devices.readings import parse_site_message
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node.intraday_replan import fix_elapsed_intervals
 from veilgrid.deploy.node.role import site_plan_json
+from veilgrid.deploy.node.runner import _device_tasks
 from veilgrid.deploy.service.billing.bill_messages import BillJob
 from veilgrid.deploy.service.billing.periods import Period, make_bill_job
 from veilgrid.deploy.service.billing.site_readings import load_local_readings
@@ -35,7 +36,6 @@ from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.envelopes import envelope_query
 from veilgrid.deploy.service.meters import MeterHistory
 from veilgrid.deploy.service.planned_day import load_planned_day
-from veilgrid.deploy.service.runner import _device_tasks
 from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.deploy.settings import HttpFile, Settings, read_settings
 from veilgrid.deploy.state import STORED_ENERGY, WRITE_BUDGETS, MemoryDisk

@@ -90,6 +90,14 @@ def test_the_operator_cannot_use_the_upgrade_to_change_the_rules(
     assert not problem_of(community, "coop-party")
 
 
+def test_the_operator_cannot_use_the_upgrade_to_add_a_process(home: Path) -> None:
+    with (home / "dso" / "deployment.toml").open("a") as file:
+        file.write(f'[[process]]\nnode = "extra"\nrole = "worker"\nverify_key = "{"a" * 64}"\n')
+    community = start(home)
+    assert not community.state().is_founded
+    assert "the entry of extra" in problem_of(community, "coop-party")
+
+
 def test_a_member_accepts_no_charter_that_differs_from_its_own_files(home: Path) -> None:
     edit(home / "anna" / "deployment.toml", "0.12 EUR", "0.10 EUR")
     community = start(home)

@@ -13,8 +13,8 @@ import click
 from veilgrid.cli.deploy.node import node
 from veilgrid.cli.serve import listen, read_or_create_token, run_server, url_of
 from veilgrid.deploy.connectors.connection import parse_url
-from veilgrid.deploy.node.supervise import is_deployment, local_node_files, results_folder
-from veilgrid.deploy.settings import read_settings
+from veilgrid.deploy.node.supervise import is_deployment, results_folder
+from veilgrid.deploy.settings import local_node_files, read_settings
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.files import PRIVATE_FOLDER, make_folder
 from veilgrid.secret import Secret

@@ -42,7 +42,7 @@ from veilgrid.deploy.deployment_file import (
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.mqtt import DISCOVERY_PREFIX, TOPIC_PREFIX, Broker, parse_broker
 from veilgrid.deploy.state import Disk, StateStore
-from veilgrid.errors import ConfigError, Finding, SetupError
+from veilgrid.errors import ConfigError, Finding, InputError, SetupError
 from veilgrid.machine import NodeId
 from veilgrid.pki import Credentials
 from veilgrid.runtime.audit_log import load_signer
@@ -76,6 +76,7 @@ __all__ = [
     "check_cometbft_ports",
     "check_committee_roles",
     "check_role_counts",
+    "local_node_files",
     "node_files",
     "parties_needed",
     "read_deployment",
@@ -442,6 +443,26 @@ def node_files(folder: Path) -> list[Path]:
     members = {entry.node for entry in deployment.process}
     files = sorted((folder / "nodes").glob("*.toml"))
     return [path for path in files if path.stem in members or not deployment.daily_inputs_port]
+
+
+def local_node_files(folder: Path) -> list[Path]:
+    """Return the settings files of the processes whose keys are in this folder.
+
+    Raises
+    ------
+    InputError
+        There are none.
+    """
+    local_files = []
+    for path in node_files(folder):
+        settings = read_settings(path)
+        # The file with the suffix .seed holds the private signing key.
+        if (settings.keys_folder / f"{settings.me.node}.seed").is_file():
+            local_files.append(path)
+    if not local_files:
+        advice = "run `veilgrid join` to create keys and to install the operator's certificates"
+        raise InputError([Finding(str(folder), "holds the keys of no process", advice)])
+    return local_files
 
 
 def _resolve_relative(path: Path, name: str) -> Path:

@@ -459,8 +459,7 @@ def ask(
         summarise_result,
         withholding_reason,
     )
-    from veilgrid.deploy.node.supervise import local_node_files
-    from veilgrid.deploy.settings import read_settings
+    from veilgrid.deploy.settings import local_node_files, read_settings
 
     if not 0 < wait_s <= 86_400:
         raise InputError([Finding("--wait", f"found {wait_s:g}, expected above 0 and up to 86400")])

@@ -22,8 +22,7 @@ from veilgrid.deploy.connectors.connection import (
 from veilgrid.deploy.connectors.home_assistant.picks import sensor_roles
 from veilgrid.deploy.connectors.member_devices import GRID_NAME, SetupRequest
 from veilgrid.deploy.devices.meter_inputs import read_secret_file
-from veilgrid.deploy.node.supervise import local_node_files
-from veilgrid.deploy.settings import Settings, read_settings
+from veilgrid.deploy.settings import Settings, local_node_files, read_settings
 from veilgrid.errors import Finding, InputError
 
 _Decorator = Callable[[Callable[..., int]], Callable[..., int]]

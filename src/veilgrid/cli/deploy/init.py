@@ -40,7 +40,6 @@ from veilgrid.deploy.next_day import (
     NextDay,
     write_next_day,
 )
-from veilgrid.deploy.node.supervise import local_node_files
 from veilgrid.deploy.service_files import write_services
 from veilgrid.deploy.settings import (
     COMETBFT_PORT_OFFSET,
@@ -51,6 +50,7 @@ from veilgrid.deploy.settings import (
     Ledger,
     ProcessEntry,
     Role,
+    local_node_files,
 )
 from veilgrid.deploy.state import LOG_BASE
 from veilgrid.errors import Finding, InputError

@@ -29,8 +29,7 @@ from veilgrid.deploy.members.membership import (
     unused_name,
     used_names,
 )
-from veilgrid.deploy.node.supervise import local_node_files
-from veilgrid.deploy.settings import Settings, read_settings
+from veilgrid.deploy.settings import Settings, local_node_files, read_settings
 from veilgrid.errors import Finding, InputError
 
 _VALID_DAYS = click.option(

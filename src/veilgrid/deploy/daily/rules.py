@@ -5,9 +5,9 @@ import numpy as np
 
 from veilgrid.control.bid import planning_buy_price
 from veilgrid.control.terms import SharingRules
+from veilgrid.deploy.daily.billing_rules import sharing_rules
 from veilgrid.deploy.daily.messages import OperatorInputs
 from veilgrid.deploy.daily.store import run_deployment
-from veilgrid.deploy.service.billing.rules import sharing_rules
 
 
 def announced_rules(inputs: OperatorInputs) -> SharingRules:

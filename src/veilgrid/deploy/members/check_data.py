@@ -14,9 +14,8 @@ from veilgrid.deploy.member_data import (
     needing_attention,
     open_member_data,
 )
-from veilgrid.deploy.node.supervise import local_node_files
 from veilgrid.deploy.service.forecasts import open_member_history
-from veilgrid.deploy.settings import Settings, read_settings
+from veilgrid.deploy.settings import Settings, local_node_files, read_settings
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.scenario import Scenario
 

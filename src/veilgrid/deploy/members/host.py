@@ -31,9 +31,8 @@ from veilgrid.deploy.log.records import (
 from veilgrid.deploy.log.view import Enacted, LogState, Membership
 from veilgrid.deploy.members.descriptions import change_id
 from veilgrid.deploy.members.rules import check_charter
-from veilgrid.deploy.node.supervise import local_node_files
 from veilgrid.deploy.service.founding import founding_record
-from veilgrid.deploy.settings import Settings, read_settings
+from veilgrid.deploy.settings import Settings, local_node_files, read_settings
 from veilgrid.errors import Finding, InputError, VeilgridError
 
 _POLL_S: Final = 0.25

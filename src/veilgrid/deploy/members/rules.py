@@ -7,13 +7,13 @@ import msgspec
 
 from veilgrid.billing.inputs.members import read_contracts, read_shares
 from veilgrid.config import load
+from veilgrid.deploy.daily.billing_rules import billing_rules
 from veilgrid.deploy.daily.sources import InputsFile
 from veilgrid.deploy.deployment_file import INPUTS_FILE, DeploymentFile, validate_deployment
 from veilgrid.deploy.log.records import Charter
 from veilgrid.deploy.members.network import public_scenario
 from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE
 from veilgrid.deploy.service.billing.contracts import MEMBERS_FILE, SHARES_FILE
-from veilgrid.deploy.service.billing.rules import billing_rules
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.discovery import InputFile

@@ -22,12 +22,12 @@ from veilgrid.deploy.members.service import serve_changes
 from veilgrid.deploy.node.health import StatusRegistry
 from veilgrid.deploy.node.imbalance_settlement import settling_in_background
 from veilgrid.deploy.node.main import Planner
+from veilgrid.deploy.node.runner import MachineFactory, running_services
 from veilgrid.deploy.service.billing.bills import BillRenderer
 from veilgrid.deploy.service.community import open_context
 from veilgrid.deploy.service.messages import Message
 from veilgrid.deploy.service.planning import PlanningService
 from veilgrid.deploy.service.process import Context, ProcessMachine
-from veilgrid.deploy.service.runner import MachineFactory, running_services
 from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import SetupError, VeilgridError

@@ -13,11 +13,11 @@ from veilgrid.deploy.preflight import check_files
 from veilgrid.deploy.settings import (
     COMMITTEE,
     DEPLOYMENT_FILE,
-    node_files,
+    local_node_files,
     read_deployment,
     read_settings,
 )
-from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.errors import SetupError
 from veilgrid.runtime.supervisor.lifecycle import Launched, Supervisor, spawn_python
 
 _SHUTDOWN_TIMEOUT_S: Final = 20.0
@@ -36,26 +36,6 @@ def results_folder(folder: Path) -> Path:
     plans, statistics = folder / "plans", folder / "figures"
     is_committee = read_deployment(folder / DEPLOYMENT_FILE).scheme == COMMITTEE
     return statistics if is_committee and not plans.exists() else plans
-
-
-def local_node_files(folder: Path) -> list[Path]:
-    """Return the settings files of the processes whose keys are in this folder.
-
-    Raises
-    ------
-    InputError
-        There are none.
-    """
-    local_files = []
-    for path in node_files(folder):
-        settings = read_settings(path)
-        # The file with the suffix .seed holds the private signing key.
-        if (settings.keys_folder / f"{settings.me.node}.seed").is_file():
-            local_files.append(path)
-    if not local_files:
-        advice = "run `veilgrid join` to create keys and to install the operator's certificates"
-        raise InputError([Finding(str(folder), "holds the keys of no process", advice)])
-    return local_files
 
 
 def run_host(folder: Path, options: Sequence[str], log: Callable[[str], None]) -> int:

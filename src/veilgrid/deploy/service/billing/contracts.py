@@ -14,9 +14,9 @@ from numpy.typing import NDArray
 
 from veilgrid.billing.inputs.members import Contracts, read_contracts, read_shares
 from veilgrid.billing.terms import Assignment, Member
+from veilgrid.deploy.daily.billing_rules import billing_rules
 from veilgrid.deploy.log.records import Charter, is_run_by_operator
 from veilgrid.deploy.service.billing.bill_messages import Account, BillJob
-from veilgrid.deploy.service.billing.rules import billing_rules
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.discovery import InputFile

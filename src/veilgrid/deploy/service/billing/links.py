@@ -17,10 +17,9 @@ import msgspec
 from veilgrid.billing.archive import TERMS_FILE, load_revisions
 from veilgrid.billing.statements import Statement
 from veilgrid.billing.terms import BillingTerms
-from veilgrid.deploy.node.supervise import local_node_files
 from veilgrid.deploy.service.billing.bills import BILLS_FOLDER, PeriodRecord
 from veilgrid.deploy.service.directory import is_run_by_operator
-from veilgrid.deploy.settings import Settings, read_settings
+from veilgrid.deploy.settings import Settings, local_node_files, read_settings
 from veilgrid.deploy.state import PERIOD_RECORDS, STATEMENT_LINKS
 from veilgrid.errors import Finding, InputError
 

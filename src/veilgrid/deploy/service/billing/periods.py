@@ -16,6 +16,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, Member
+from veilgrid.deploy.daily.billing_rules import billing_rules
 from veilgrid.deploy.daily.calendar import horizon_on, source_intervals
 from veilgrid.deploy.daily.prices import PRICES, day_terms, prices_of
 from veilgrid.deploy.gate_closure import PlanningRun
@@ -28,7 +29,6 @@ from veilgrid.deploy.service.billing.contracts import (
     load_contracts,
     with_contracts,
 )
-from veilgrid.deploy.service.billing.rules import billing_rules
 from veilgrid.deploy.service.directory import Directory, member_buses
 from veilgrid.deploy.service.flexibility.requests import with_credit
 from veilgrid.deploy.service.meters import HOLD_S
