@@ -23,7 +23,7 @@ from tests.support.billing_service import (
 from veilgrid.billing.terms import Member
 from veilgrid.billing.totals import MeterSeries
 from veilgrid.deploy.log.records import Close, Leave, Rejection, ReplaceKey, Report, Submit
-from veilgrid.deploy.service.billing import bill_site
+from veilgrid.deploy.service.billing import bill_site, site_readings
 from veilgrid.deploy.service.billing.bill_client import Draft
 from veilgrid.deploy.service.billing.bill_messages import (
     Account,
@@ -169,6 +169,30 @@ def test_nobody_blocks_a_correction_by_withdrawing_its_input(street, monkeypatch
     assert (second.headers[node], second.lost) == (first.headers[node], [])
     if node != "operator":
         assert_statements(street, NET_KWH, changed)
+
+
+def test_invalid_readings_of_the_operator_only_delay_a_bill(street, monkeypatch):
+    street.start(*street.nodes())
+    empty = Draft(Claims(members=tuple(BUSES[name] for name in NAMES)))
+    monkeypatch.setattr(street.machines["operator"].services["bills"], "_draft", lambda *_: empty)
+    for index in range(2):
+        street.run_slot(DAY, index)
+    assert [slot.is_billed for slot in street.slots(DAY)] == [False, True]
+    assert_statements(street, NET_KWH)
+    assert "has sent invalid readings" in str(street.bills(DAY, "anna")[0].remarks)
+
+
+def test_a_claim_of_shifted_energy_is_cut_to_the_connections_power(street, monkeypatch):
+    credit = {"flexibility_price": 0.5, "flexibility_kwh_max": 2 * 15.0}
+    name = f"{make_bill_job.__module__}.with_credit"
+    monkeypatch.setattr(name, lambda terms, _: replace(terms, **credit))
+    monkeypatch.setattr(site_readings, "shifted_kwh", lambda *_: 20.0)
+    street.admit_as("cara-site", power_kw=11.0)
+    street.admit_as("dora-site", power_kw=5.0)
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
+    statements = street.bills(DAY)[0].statements
+    assert [s.cents("flexibility") for s in statements] == [-1000, -1000, -1000, -500]
 
 
 def test_a_correction_deducts_a_statement_that_has_been_deleted(street):

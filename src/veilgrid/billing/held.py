@@ -7,6 +7,7 @@ seeds, and a recipient need not have been online. With the seeds, a member and t
 the same `Proof` as in `veilgrid.billing.protocol`.
 """
 
+import math
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
@@ -17,6 +18,7 @@ from veilgrid.billing import protocol
 from veilgrid.billing.protocol import PaddedOutput
 from veilgrid.billing.rounding import energy_cents
 from veilgrid.billing.terms import BillingTerms
+from veilgrid.billing.totals import flexibility_wh
 from veilgrid.errors import RunAborted
 from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, concatenate
 from veilgrid.mpc.field.fields import bytes_of, words_of
@@ -62,13 +64,14 @@ def compute_held(
     required: Collection[str] = (),
     claims: Mailbox | None = None,
     powers_kw: Mapping[str, float] | None = None,
+    metered: Collection[str] = (),
 ) -> MpcCoroutine[tuple[list[HeldOutput], list[list[bytes]]]]:
     """Return each member's output, and this party's seeds of its pad.
 
     The clients of ``mailbox`` are named after connections. Both lists are empty if ``is_enough``
     rejects the set of members with valid readings. Of the submissions in ``claims``, only the
-    shifted energy counts, in place of that in ``mailbox``. ``powers_kw`` bounds the readings of
-    some connections more tightly than the terms do.
+    shifted energy counts, in place of that in ``mailbox``. ``powers_kw`` bounds the inputs of
+    some connections more tightly than the terms do, except for the readings of the ``metered``.
 
     Raises
     ------
@@ -87,6 +90,19 @@ def compute_held(
         for name in sorted(claimed.keys() & inputs.keys()):
             readings, shifted = inputs[name], claimed[name][size - 2]
             inputs[name] = concatenate([readings[: size - 2], shifted, readings[size - 1]])
+    powers_kw = powers_kw or {}
+    if terms.flexibility_price is not None and (names := sorted(inputs.keys() & powers_kw.keys())):
+        size, wh_per_kw = (
+            protocol.input_size(terms),
+            flexibility_wh(terms, np.inf) / terms.power_max_kw,
+        )
+        shifted = concatenate(inputs[name][size - 2] for name in names)
+        excess = shifted - [math.ceil(wh_per_kw * powers_kw[name]) for name in names]
+        shifted -= yield from mpc.select_if_negative(-excess, excess)
+        for row, name in enumerate(names):
+            own = shifted[row].with_bound(inputs[name].bound)
+            inputs[name] = concatenate([inputs[name][: size - 2], own, inputs[name][size - 1]])
+    powers_kw = {name: power_kw for name, power_kw in powers_kw.items() if name not in metered}
     shared, values, reasons = yield from protocol.compute_outputs(
         mpc, terms, inputs, rejected, powers_kw
     )

@@ -45,7 +45,7 @@ from veilgrid.deploy.service.billing.slots import (
 )
 from veilgrid.deploy.service.process import Context
 from veilgrid.deploy.state import BILL_ATTEMPTS, BILL_INPUTS, BILL_RESULTS, StateError
-from veilgrid.errors import RunAborted, VeilgridError
+from veilgrid.errors import Finding, RunAborted, VeilgridError
 from veilgrid.machine import (
     START,
     Computed,
@@ -65,6 +65,9 @@ _ATTEMPT_PATIENCES: Final = 5
 """An attempt begins after every so many times ``patience_s``, until the slot has a result."""
 _NOTE_BYTES: Final = 4096
 _NOTE_BYTES_PER_READING: Final = 64
+_VOID_SUPPLY: Final = Finding(
+    "the operator", "has sent invalid readings, so its files do not replace the members' own"
+)
 _log = logging.getLogger("veilgrid.node")
 
 
@@ -291,12 +294,13 @@ class PartyBilling(BillingService):
             for submission in stored.body.submissions
             if authors.get(submission.client) == stored.header
         ]
-        supplied = job.connections_of(*state.supplied) if state.has_credits else []
+        supplied = job.connections_of(*state.supplied)
         claimed = [
             (submission, stored.header)
             for stored in inputs
             for submission in stored.body.submissions
             if submission.client in supplied and stored.header.node != job.operator
+            if state.has_credits
         ]
 
         def fill(pairs: list[tuple[Submission, InputHeader]]) -> Mailbox:
@@ -313,16 +317,12 @@ class PartyBilling(BillingService):
             for submission, header in offered
             if (first := self.slot_state(header.slot)) and not set(names) <= set(first.job.parties)
         ]
-        # A connection's power that was stated too low must not void the grid operator's readings.
         powers_kw = {
-            c.name: power_kw
-            for c in job.terms.connections()
-            if c.name in authors and authors[c.name].node != job.operator
-            if (power_kw := job.account_of(c).power_kw)
+            c.name: kw for c in job.terms.connections() if (kw := job.account_of(c).power_kw)
         }
         is_enough = partial(is_group_large_enough, job)
         outputs, seeds = yield from compute_held(
-            mpc, job.terms, fill(offered), is_enough, required, fill(claimed), powers_kw
+            mpc, job.terms, fill(offered), is_enough, required, fill(claimed), powers_kw, supplied
         )
         if not outputs:
             return NO_RESULT
@@ -331,7 +331,7 @@ class PartyBilling(BillingService):
             slot=state.slot,
             previous=state.billed.slot if state.billed else None,
             revision=state.revision,
-            job=job,
+            job=replace(job, warnings=job.warnings + (_VOID_SUPPLY,) * state.is_supply_void),
             outputs=dict(zip(members, outputs, strict=True)),
             supplied=state.supplied,
             notes=next((i.body.notes for i in inputs if i.header.node == job.operator), {}),

@@ -97,6 +97,9 @@ class SlotState:
         The period's last earlier slot that was computed, and the last that has a result.
     may_predate_log
         Whether an earlier release may have billed the period.
+    is_supply_void
+        Whether the operator's readings have left an earlier slot of the unbilled period without a
+        result. The members' own readings then count for good.
     """
 
     slot: BillSlot
@@ -108,18 +111,19 @@ class SlotState:
     tried: "SlotState | None"
     billed: "SlotState | None"
     may_predate_log: bool
+    is_supply_void: bool
 
     @cached_property
     def sources(self) -> dict[str, InputHeader]:
         """The input from which each member is billed. The others are estimated."""
         supply, sources = self.headers.get(self.job.operator), {}
         supplied = set(supply.claims.members if supply else ())
-        is_partial = bool(exposed_members(self.job, supplied))
+        is_unused = self.is_supply_void or bool(exposed_members(self.job, supplied))
         for name, account in self.job.accounts.items():
             is_hosted, own = is_run_by_operator(account.node), self.headers.get(account.node)
             if own and name in own.claims.members:
                 sources[name] = own
-            if supply and name in supplied and (is_hosted or not is_partial):
+            if supply and name in supplied and (is_hosted or not is_unused):
                 is_spare = is_hosted and name in supply.claims.spare and name in sources
                 sources[name] = sources[name] if is_spare else supply
         return sources
@@ -128,6 +132,14 @@ class SlotState:
     def supplied(self) -> tuple[str, ...]:
         """The members that are billed from the operator's input."""
         return tuple(name for name, h in self.sources.items() if h.node == self.job.operator)
+
+    @property
+    def voids_supply(self) -> bool:
+        """Whether `is_supply_void` holds for the next slot."""
+        if self.is_supply_void or self.result != NO_RESULT or self.billed:
+            return self.is_supply_void
+        accounts = self.job.accounts.items()
+        return all(is_run_by_operator(a.node) or name in self.supplied for name, a in accounts)
 
     @property
     def has_credits(self) -> bool:
@@ -246,6 +258,7 @@ def read_slots(log: LogState, period: Period) -> list[SlotState]:
             result=log.decided(topic.topic),
             tried=last and (last if last.result is not None else last.tried),
             billed=billed,
+            is_supply_void=bool(last and last.voids_supply),
             may_predate_log=str(period.end) <= log.founded_day,
         )
         states.append(state)
