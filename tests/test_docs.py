@@ -1,4 +1,4 @@
-"""The documentation says what is so: its blocks run, its links lead somewhere, its lists agree."""
+"""The documentation matches the code: its examples run, its links resolve, its lists agree."""
 
 import ast
 import doctest
@@ -43,7 +43,6 @@ def _blocks(page: Path) -> list[tuple[int, str]]:
     "page", [p for p in PAGES if any(">>>" in text for _, text in _blocks(p))], ids=_name
 )
 def test_blocks_with_prompts_print_what_they_claim(page: Path) -> None:
-    """A reader who types what he reads gets what he reads."""
     parser, shared = doctest.DocTestParser(), {"__name__": "docs"}
     runner = doctest.DocTestRunner(verbose=False, optionflags=doctest.ELLIPSIS)
     report: list[str] = []
@@ -58,7 +57,6 @@ def test_blocks_with_prompts_print_what_they_claim(page: Path) -> None:
 
 @pytest.mark.parametrize("page", [p for p in PAGES if _blocks(p)], ids=_name)
 def test_blocks_without_prompts_are_python(page: Path) -> None:
-    """What cannot be parsed cannot have been tried."""
     for line, text in _blocks(page):
         if ">>>" not in text:
             try:
@@ -69,7 +67,6 @@ def test_blocks_without_prompts_are_python(page: Path) -> None:
 
 @pytest.mark.parametrize("page", PAGES, ids=_name)
 def test_links_between_pages_lead_somewhere(page: Path) -> None:
-    """Nobody follows a second dead link."""
     outside = ("http://", "https://", "mailto:", "#")
     targets = [t for t in LINK.findall(page.read_text("utf-8")) if not t.startswith(outside)]
     missing = [t for t in targets if not (page.parent / t.split("#")[0]).exists()]
@@ -83,7 +80,7 @@ def test_the_readme_links_to_every_page() -> None:
 
 
 def _commands() -> Iterator[tuple[str, click.Command]]:
-    """Every verb that can be called, with the verbs below it."""
+    """Yield each command and subcommand with its full name."""
     context = click.Context(cli)
     for verb in _COMMANDS:
         command = cli.get_command(context, verb)
@@ -96,14 +93,14 @@ def _commands() -> Iterator[tuple[str, click.Command]]:
 
 
 def _documented(transform: Callable[[str], str] = str) -> dict[str, str]:
-    """Sections of docs/cli.md by verb."""
+    """Return the sections of docs/cli.md by command."""
     text = (ROOT / "docs" / "cli.md").read_text(encoding="utf-8")
     text = transform(text)
     parts = re.split(r"^## `veilgrid ((?:[a-z ]|\b-\b)+)", text, flags=re.MULTILINE)
     return dict(zip(parts[1::2], parts[2::2], strict=True))
 
 
-def test_the_page_on_the_command_line_has_every_verb_with_every_option() -> None:
+def test_the_page_on_the_command_line_has_every_command_with_every_option() -> None:
     """The completed page has each command's options, and its source repeats no table of them."""
     source = {verb.strip(): section for verb, section in _documented().items()}
     completed = {verb.strip(): section for verb, section in _documented(complete_page).items()}
@@ -149,8 +146,7 @@ def test_help_shows_every_page_that_a_message_names() -> None:
         assert done.stdout.startswith("# "), page
 
 
-def test_every_verb_explains_itself() -> None:
-    """`--help` says what a verb does."""
+def test_every_command_has_a_help_text() -> None:
     for name, command in _commands():
         assert command.help, name
 
@@ -176,7 +172,6 @@ def _keys(value: object) -> Iterator[str]:
 def test_the_page_on_the_command_line_names_every_key(
     verb: str, arguments: list[str], tmp_path: Path
 ) -> None:
-    """Whoever parses the JSON finds each key explained."""
     readings = tmp_path / "readings.csv"
     readings.write_text("source,value,tier,lower,upper\na,1,dso,0,5\nb,2,dso,0,5\nc,,dso,0,5\n")
     given = [str(readings) if word == "READINGS" else word for word in arguments]
@@ -188,7 +183,6 @@ def test_the_page_on_the_command_line_names_every_key(
 
 
 def test_the_page_on_the_command_line_has_every_exit_code() -> None:
-    """A script that looks at exit codes meets no other one."""
     text = (ROOT / "docs" / "cli.md").read_text(encoding="utf-8")
     written = {int(code) for code in re.findall(r"^\| (\d+) \|", text, flags=re.MULTILINE)}
     raised = {
@@ -217,15 +211,14 @@ def test_public_names_are_sorted_and_there() -> None:
 
 
 def test_public_functions_and_classes_say_what_they_do() -> None:
-    """`help(name)` is the manual that everybody has at hand."""
     for name in veilgrid.__all__:
         assert inspect.getdoc(getattr(veilgrid, name)), name
 
 
-def test_settings_named_in_pages_exist() -> None:
+def test_modules_named_in_pages_exist() -> None:
     """A module path in backticks, such as `grid/site.py`, is a file of the package."""
-    rooms = "|".join(path.parent.name for path in SOURCE.glob("*/__init__.py"))
-    pattern = re.compile(rf"`((?:{rooms})/[\w/]+\.py)`")
+    packages = "|".join(path.parent.name for path in SOURCE.glob("*/__init__.py"))
+    pattern = re.compile(rf"`((?:{packages})/[\w/]+\.py)`")
     for page in PAGES:
         named = pattern.findall(page.read_text(encoding="utf-8"))
         gone = [name for name in named if not (SOURCE / name).exists()]
