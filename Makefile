@@ -12,7 +12,7 @@ DAYS ?= 300
 JOBS ?= 3
 COMETBFT ?= v0.38.27
 
-# Every target with a line of help is a command, not a file.
+# All targets with a help text are phony.
 .PHONY: $(shell sed -n 's/^\([a-z-]*\):.*\#\# .*/\1/p' Makefile)
 
 help:  ## list these targets
@@ -28,14 +28,14 @@ $(INSTALLED): pyproject.toml
 	@touch $@
 
 $(READY): $(INSTALLED)
-	@echo "installing what checks and tests need into $(VENV)"
+	@echo "installing the development dependencies into $(VENV)"
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -e '.[dev]'
 	@touch $@
 
-demo: $(INSTALLED)  ## set up; plan, backtest and bill the bundled street; write out/demo/report.html
+demo: $(INSTALLED)  ## install; plan, backtest and bill the bundled street; write out/demo/report.html
 	@$(BIN)/python tools/demo.py
 
-test: $(READY)  ## set up, check, run every test, JOBS=3 files at a time
+test: $(READY)  ## install, run the checks, and run all tests, JOBS=3 files at a time
 	@$(MAKE) --no-print-directory -j2 check kernels
 	$(BIN)/python -m pytest -q -n $(JOBS) --dist loadfile --no-loadscope-reorder --randomly-seed=1
 
@@ -87,17 +87,17 @@ days: $(READY)  ## plan ROW=3 days on three hosts, with outages, a wrong clock a
 year: $(READY)  ## simulate a community under faults for YEAR_DAYS=365 days from YEAR_SEED=1
 	$(BIN)/veilgrid simulate street --days $(or $(YEAR_DAYS),365) --seed $(or $(YEAR_SEED),1)
 
-service-days: $(READY)  ## six homes plan, control and bill for SERVICE_DAYS=40 days on an accelerated clock (needs mosquitto)
+service-days: $(READY)  ## plan, control and bill six homes for SERVICE_DAYS=40 days on an accelerated clock (needs mosquitto)
 	$(BIN)/python -m tests.support.service_days $(or $(SERVICE_DAYS),40)
 
 flexibility: $(READY)  ## request the stated firm amount 500 times, with typical hardware and devices that fail
 	$(BIN)/python -m tests.support.flexibility_campaign
 
-openadr: $(READY)  ## time the response of real processes to an OpenADR event, in twelve minutes (mosquitto)
+openadr: $(READY)  ## time the response of real processes to an OpenADR event, which takes twelve minutes (needs mosquitto)
 	rm -rf out/openadr
 	$(BIN)/python -m tests.support.openadr_run out/openadr
 
-home-assistant: $(READY)  ## install a real Home Assistant into out/ and try the connector on it (root, uv, Python 3.14)
+home-assistant: $(READY)  ## install a real Home Assistant into out/ and test the connector against it (needs root, uv and Python 3.14)
 	$(BIN)/python -m tests.support.real_home_assistant out/home-assistant $(if $(HA_PYTHON),--python $(HA_PYTHON))
 
 emhass: $(READY)  ## install the real EMHASS into out/ and have it solve a site's payload (needs root)
@@ -106,7 +106,7 @@ emhass: $(READY)  ## install the real EMHASS into out/ and have it solve a site'
 committee: $(READY)  ## load-test a committee of five with 2,000 sources and kill a party; LOAD sets other options (needs root)
 	$(BIN)/python -m tests.support.committee_under_load $(or $(LOAD),--kill)
 
-many-links: $(READY)  ## a sealed day in which each of at least MEMBERS=200 members has its own connections
+many-links: $(READY)  ## plan a sealed day in which each of at least MEMBERS=200 members has its own connections
 	$(BIN)/python -m tests.support.many_links $(or $(MEMBERS),200)
 
 cluster: $(READY)  ## plan 7 days of 200 feeders locally and on two Dask workers, and kill one worker

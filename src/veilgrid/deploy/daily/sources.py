@@ -63,7 +63,7 @@ class SourceBusy(ValueError):
 class Source(
     msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True
 ):
-    """The data source of the buying price, the selling price or the limit [deploy 5].
+    """The data source of the buying price, the selling price or the limit; see docs/deploy.md.
 
     Attributes
     ----------
