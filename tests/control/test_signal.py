@@ -1,11 +1,13 @@
 """The rule of the live signal, and what an observer learns from it and from the day-ahead sums."""
 
+from itertools import accumulate, pairwise
 from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
 from tests.support import signal_observer
+from tests.support.mpc_committee import on_shares
 from tests.support.recorded_days import community_tables, write_community
 from veilgrid.control import secure_signal, signal
 from veilgrid.control.clearing import BUY_POSITION, CURVE_LENGTH, OFFER_LENGTH, SELL_POSITION
@@ -13,6 +15,7 @@ from veilgrid.control.model import build_site_model
 from veilgrid.control.policy import day_ahead_contribution
 from veilgrid.control.signal import FADE_S, LiveSignal, SignalRules, quorum
 from veilgrid.mpc.cleartext import CleartextEngine
+from veilgrid.mpc.field.fields import PRIME
 from veilgrid.scenario.folders import open_scenario
 
 MIDDLE = (BUY_POSITION + SELL_POSITION) / 2
@@ -106,3 +109,28 @@ def test_the_day_ahead_sums_do_not_tell_a_homes_days_apart(tmp_path) -> None:
     mean_days = np.tile(days.mean(axis=0), (14, 1))
     assert np.abs(days - mean_days).max() > 0.005
     assert summand(days) == pytest.approx(summand(mean_days), abs=1e-12)
+
+
+def test_the_range_check_on_shares_rejects_exactly_the_invalid_offers() -> None:
+    """Each client has its own bound, and one fault at most. Some curves go round the field."""
+    rising, offers = [*range(-7, CURVE_LENGTH - 7), 0], [[-10] * 7 + [10] * 8, [10], [-10], [11]]
+    offers += [rising, [-11], [PRIME // 2], [2**120]]
+    for index in range(len(rising)):
+        for value in (-11, 11, rising[index] - 2, rising[index] - 1, 2**119, PRIME // 2):
+            offers.append([*rising[:index], value, *rising[index + 1 :]])
+    for count in (2, 3, 4, 13):
+        offers.append([k * (PRIME // count) for k in range(CURVE_LENGTH)] + [0])
+    bounds = {str(row): 10 + row % 4 // 3 * (row > 7) for row in range(len(offers))}
+    spans = [slice(*ends) for ends in pairwise([0, *accumulate(map(len, offers))])]
+    expected = [
+        name
+        for name, offer in zip(bounds, offers, strict=True)
+        if max(map(abs, offer)) > bounds[name] or offer[:-1] != sorted(offer[:-1])
+    ]
+
+    def check(mpc, shares):
+        vectors = {name: shares[span] for name, span in zip(bounds, spans, strict=True)}
+        return secure_signal._find_invalid(mpc, vectors, bounds)
+
+    assert 0 < len(expected) < len(offers) - 20
+    assert on_shares(check, [value for offer in offers for value in offer], bound=11) == expected

@@ -6,12 +6,12 @@ import msgspec
 import numpy as np
 import pytest
 
-from tests.support.sum_services import DAY, INTERVALS, SumServices, offer_mw
+from tests.support.sum_services import DAY, INTERVALS, SumServices, offer_mw, signer_of
 from veilgrid.control.clearing import CURVE_LENGTH
 from veilgrid.control.signal import SIGNAL_RESOLUTION, LiveSignal, SignalRules
 from veilgrid.deploy.service.meter_folder import MeterFolder
 from veilgrid.deploy.service.operator import operator_machine
-from veilgrid.deploy.service.sums.messages import SlotInput, SlotResult
+from veilgrid.deploy.service.sums.messages import AttemptMessage, SlotInput, SlotResult
 from veilgrid.deploy.state import SAMPLED_OFFERS
 from veilgrid.machine import Send
 
@@ -33,6 +33,8 @@ class Street(SumServices):
         self.tamper = self._record
 
     def _record(self, _sender: str, send: Send) -> Send:
+        if isinstance(send.message, AttemptMessage):
+            self.last_round = send.message.message
         if isinstance(send.message, SlotResult) and send.message.slot.kind == "audit":
             self.results.append(send.message)
         return send
@@ -122,7 +124,59 @@ def test_invented_readings_replace_nobody_en_masse_and_get_one_answer_a_day() ->
     assert not street.replaced()
 
 
-def test_a_liar_cannot_open_the_comparison_so_that_it_closes_on_the_operators_inputs() -> None:
+def test_a_day_has_no_second_result_when_the_quorum_changes() -> None:
+    street, inputs = Street(), []
+    street.run_slots(0, 8)
+
+    def keep(sender, send):
+        if sender == "operator" and isinstance(send.message, SlotInput):
+            inputs.append(send)
+        return street._record(sender, send)
+
+    street.tamper = keep
+    street.audit(street.metered_kw() | {"ben": 40.0})
+    street.tamper, rules = (
+        street._record,
+        msgspec.structs.replace(street.deployment, min_group_size=7),
+    )
+    for party in street.parties:
+        street.settings[party].disk.delete("reliability.msgpack")
+        street.settings[party] = replace(street.settings[party], deployment=rules)
+    street.start(*street.parties)
+    for send in inputs:
+        street.send("operator", send)
+    street.run(2.0)
+    assert {result.rejected for result in street.results} == {("ben",)}
+
+
+def test_a_liar_cannot_hide_offers_from_other_parties_than_those_of_their_slot() -> None:
+    """Only two parties can read each offer. That serves its slot, but not every other attempt."""
+    street = Street()
+    street.inputs["emil"].offer = offer_mw(-15.0, 0.0)
+    site = street.machines["emil"].services["sums"].sums
+    keys, wrong = site._encryption_keys, signer_of("stranger").verify_key
+    for index in range(8):
+        standby = (round(street.noon_s / PERIOD_S) + index) % 4
+        site._encryption_keys = [keys[k] if (k - standby) % 4 > 1 else wrong for k in range(4)]
+        street.run_slots(index, 1)
+    assert len(street.inputs["emil"].signals) == 8, "each offer has counted"
+    street.audit(street.metered_kw())
+    assert {result.rejected for result in street.results} == {("emil",)}
+
+
+def test_an_offer_out_of_range_does_not_turn_the_comparison_against_the_liars_victim() -> None:
+    street = Street()
+    street.machines["emil"].services["sums"].sums._schedule.input_bound = lambda *_: 2**62
+    street.inputs["emil"].offer = offer_mw(1e9, 0.0)
+    street.run_slots(0, 1)
+    street.inputs["emil"].offer = offer_mw(-15.0, 0.0)
+    street.run_slots(1, 6)
+    street.audit(street.metered_kw())
+    assert {result.rejected for result in street.results} == {("emil",)}
+
+
+@pytest.mark.parametrize("opener", ["emil", "party-1"])
+def test_nobody_can_open_the_comparison_so_that_it_closes_on_the_operators_inputs(opener) -> None:
     street, inputs = Street(), []
     street.inputs["emil"].offer = offer_mw(-15.0, 0.0)
     street.run_slots(0, 8)
@@ -133,8 +187,11 @@ def test_a_liar_cannot_open_the_comparison_so_that_it_closes_on_the_operators_in
 
     street.tamper = hold_back
     street.audit(street.metered_kw())
+    message = inputs[0].message
+    if opener in street.parties:
+        message = AttemptMessage(message.slot, 0, street.last_round)
     for party in street.parties:
-        street.send("emil", Send(party, inputs[0].message))
+        street.send(opener, Send(party, message))
     street.run(0.1)
     street.now_s += 600 + 2 * street.deployment.timeout_s - 0.2
     for send in inputs[:-4]:  # One input is missing, so the parties wait for it.

@@ -103,12 +103,16 @@ def replaced_count_max(member_count: int, needed: int | None = None) -> int:
 
 
 def classify(
-    mpc: Engine | CleartextEngine, evidence: Mapping[Name, Evidence], count_max: int
+    mpc: Engine | CleartextEngine,
+    evidence: Mapping[Name, Evidence],
+    count_max: int,
+    invalid_count: int = 0,
 ) -> MpcCoroutine[dict[Name, Behaviour] | None]:
     """Reveal each member's class, or None if more than ``count_max`` members disagree.
 
     So many deviations point to wrong readings. Nothing else is revealed then, which keeps whoever
-    supplies the readings from testing all members at once.
+    supplies the readings from testing all members at once. ``invalid_count`` further members have
+    sent invalid offers, and count as beyond :data:`GROSS_FACTOR`.
     """
     if not evidence:
         return {}
@@ -131,7 +135,7 @@ def classify(
 
     is_beyond = yield from exceeds(allowed)
     is_gross = yield from exceeds(allowed * GROSS_FACTOR**2)
-    is_any_gross = (yield from mpc.is_negative(-is_gross.sum())).repeat(len(counts))
+    is_any_gross = (yield from mpc.is_negative(-is_gross.sum() - invalid_count)).repeat(len(counts))
     disagrees = is_beyond + (yield from mpc.multiply(is_any_gross, is_gross - is_beyond))
     if (yield from mpc.open_negative(count_max - disagrees.sum()))[0]:
         return None

@@ -64,25 +64,32 @@ def compare_day(
 
     ``own_positions`` has the slots of the day that this party has kept. ``lock`` must raise if the
     party has ever locked this day with another digest, so that a day answers one question only.
+
+    A member is invalid if one of its offers is out of range or unreadable. Each seed has an honest
+    holder, so only the member can cause the latter, and it would otherwise choose its own samples.
     """
     agreed = yield from agree_on_submissions(mpc, references, sorted(references.clients), {})
     members = [name for name in query.members if READINGS + name in agreed]
     positions = yield from _agree_on_positions(mpc, len(query.intervals), own_positions)
-    transcript = hashlib.sha256(repr((agreed, positions)).encode())
+    transcript = hashlib.sha256(repr((query, agreed, positions)).encode())
     samples: dict[str, list[tuple[int, Shares]]] = {name: [] for name in members}
-    bound = 2 * GROUP_MAX * query.input_bound
+    bound, unreadable = 2 * GROUP_MAX * query.input_bound, set[str]()
     for slot in positions if members else ():
         missing, (fresh, late) = members, offers_of(slot)
         for mailbox, elements in ((fresh, slice(None)), (late, [CURVE_LENGTH] * OFFER_LENGTH)):
-            found = (yield from agree_on_submissions(mpc, mailbox, missing, {})) if missing else {}
-            transcript.update(repr(found).encode())
+            if not missing:
+                break
+            flags: dict[str, str] = {}
+            found = yield from agree_on_submissions(mpc, mailbox, missing, flags)
+            unreadable.update(name for name, flag in flags.items() if flag == "unreadable")
+            transcript.update(repr((found, sorted(unreadable))).encode())
             for name in found:
                 samples[name].append((slot, input_shares(mpc, mailbox, name, bound)[elements]))
             missing = [name for name in missing if name not in found]
     yield from mpc.verify_and_agree()
     lock(transcript.digest())
     yield from mpc.check_same_public(transcript.digest())  # After this, all parties have locked.
-    members = [name for name in members if len(samples[name]) >= SAMPLE_COUNT_MIN]
+    members = [n for n in members if n not in unreadable and len(samples[n]) >= SAMPLE_COUNT_MIN]
     vectors = {name: concatenate(offer for _, offer in samples[name]) for name in members}
     for name in members:
         vectors[READINGS + name] = input_shares(mpc, references, READINGS + name, bound)
@@ -99,9 +106,9 @@ def compare_day(
             readings, tolerance = reference[intervals], reference[len(reference) // 2 + intervals]
             cleared = [positions[slot] for slot in slots]
             evidence[name] = Evidence(vectors[name], cleared, readings, tolerance)
-    if (classes := (yield from classify(mpc, evidence, query.count_max))) is None:
-        return None
-    return classes | {name: Behaviour.INVALID for name in members if name in invalid}
+    cheating = [name for name in samples if name in invalid or name in unreadable]
+    classes = yield from classify(mpc, evidence, query.count_max, len(cheating))
+    return None if classes is None else classes | dict.fromkeys(cheating, Behaviour.INVALID)
 
 
 def _agree_on_positions(

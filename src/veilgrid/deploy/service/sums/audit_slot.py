@@ -100,12 +100,14 @@ class AuditSlot(PlanSlot):
     ) -> None:
         super().__init__(context, slot, terms)
         self._audit, self._record, self._samples = terms, record, record.samples(slot.run_id)
-        self.end_s = min(terms.end_s, context.clock() + _TRYING_S + 2 * context.schedule.timeout_s)
+        self._start_trying()
 
     def on_input(self, sender: NodeId, submission: Submission) -> list[Effect]:
         """Store an input of the operator."""
         if sender != self._context.operator or self.result is not None:
             return []
+        if not self._inputs.received:  # A corrupt party may have opened the slot long before.
+            self._start_trying()
         return super().on_input(NodeId(submission.client), submission)
 
     def on_report(self, sender: NodeId, confirmed: SlotResult | None) -> None:
@@ -113,6 +115,10 @@ class AuditSlot(PlanSlot):
         if confirmed is not None:
             self._apply(confirmed)
         super().on_report(sender, confirmed)
+
+    def _start_trying(self) -> None:
+        duration_s = _TRYING_S + 2 * self._context.schedule.timeout_s
+        self.end_s = min(self._audit.end_s, self._context.clock() + duration_s)
 
     def _program(self, mpc: Engine, members: tuple[int, ...]) -> MpcCoroutine[dict[str, Any]]:
         context, terms, inputs = self._context, self._audit, snapshot(self._inputs, members)

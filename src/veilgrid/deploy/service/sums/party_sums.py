@@ -68,7 +68,7 @@ class PartySums:
         is_party = sender in self._schedule.parties
         match message:
             case SlotInput(Slot(kind="audit")) if sender != self._context.operator:
-                pass  # A member that opens the slot would also choose when it closes.
+                pass  # Opening the slot reads a day's samples, and fixes them.
             case SlotInput(slot, submission) if state := self._open(slot):
                 return state.on_input(sender, submission)
             case AttemptMessage(slot, attempt, inner) if is_party and (state := self._open(slot)):
