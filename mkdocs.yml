@@ -28,7 +28,6 @@ nav:
       - Home Assistant and evcc: docs/home-assistant.md
       - Tables and forecasts: docs/member-data.md
       - Other devices: docs/devices.md
-      - Who sees what: docs/privacy.md
   - For operators:
       - Running a community: docs/operator.md
       - Web pages: docs/dashboard.md
@@ -55,6 +54,7 @@ nav:
       - Changes and upgrades: CHANGELOG.md
   - For reviewers:
       - Security model: docs/protocols/security.md
+      - Who sees what: docs/privacy.md
       - Coordination: docs/protocols/coordination.md
       - Sealed: docs/protocols/sealed.md
       - Masked: docs/protocols/masked.md

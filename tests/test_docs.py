@@ -4,8 +4,10 @@ import ast
 import doctest
 import importlib
 import inspect
+import itertools
 import json
 import re
+import shlex
 import subprocess
 import sys
 import tomllib
@@ -77,6 +79,27 @@ def test_the_readme_links_to_every_page() -> None:
     """A page that the README's table omits is not found."""
     targets = LINK.findall((ROOT / "README.md").read_text(encoding="utf-8"))
     assert {_name(page) for page in PAGES} - {"README.md", *targets} == set()
+
+
+def test_the_readmes_commands_evaluate_and_bill_meter_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("downloads").mkdir()
+    for member, noon_export_kwh in (("anna", 3), ("ben", 0), ("cleo", 0)):
+        rows = ["time,import [kWh],export [kWh]"]
+        for day, hour in itertools.product(range(1, 5), range(24)):
+            export_kwh = noon_export_kwh * (10 <= hour < 15)
+            import_kwh = 0 if export_kwh else 0.3 + 0.1 * (hour % 3)
+            rows.append(f"2026-06-0{day}T{hour:02}:00+02:00,{import_kwh:.1f},{export_kwh}")
+        Path("downloads", f"{member}.csv").write_text("\n".join(rows))
+    text = (ROOT / "README.md").read_text("utf-8").partition("**Evaluate")[2].partition("**Run")[0]
+    for command in re.findall(r"^    veilgrid (.*)$", text, flags=re.MULTILINE):
+        done = CliRunner().invoke(cli, shlex.split(command), standalone_mode=False)
+        assert done.exception is None, command
+    result = json.loads(Path("report", "backtest.json").read_text("utf-8"))
+    assert result["cost"] < result["cost_alone"]
+    assert len(list(Path("bills").glob("*/statements/*.json"))) == 3
 
 
 def _commands() -> Iterator[tuple[str, click.Command]]:
