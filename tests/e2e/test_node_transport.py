@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import dataclasses
 import random
 import re
 import select
@@ -341,6 +342,28 @@ def test_a_peer_that_does_not_read_fills_only_its_own_queue(tmp_path: Path) -> N
     real(main())
 
 
+def test_a_restricted_peer_gets_a_short_queue_a_low_rate_and_no_long_frame(tmp_path: Path) -> None:
+    async def main() -> None:
+        party, member = await pair(tmp_path, LinkLimits(**FAST))
+        restricted = dataclasses.replace(peer(B, member.endpoint.port), bytes_max=40_000)
+        party.endpoint.update_peers([restricted])
+        async with nodes(party, member):
+            member.is_acknowledging = False
+            for number in range(3):  # A single message to it may be longer, as a snapshot is.
+                party.endpoint.send(B, Ping(number, bytes(50_000)))
+            party.endpoint.flush()
+            await until(lambda: member.received)
+            assert party.endpoint.metrics.messages_dropped == 2
+            member.endpoint.send(A, Ping(0, bytes(21_000)))
+            member.endpoint.send(A, Ping(1, bytes(50_000)))
+            member.endpoint.flush()
+            await until(lambda: party.endpoint.metrics.too_large)
+            assert all(message.number == 0 for _, message in party.received)
+            assert party.endpoint._links[B].byte_bucket.take(20_001, party.endpoint.now()) > 0
+
+    real(main())
+
+
 def test_a_silent_connection_is_cut_and_made_anew(tmp_path: Path) -> None:
     async def main() -> None:
         async with Proxy(0) as proxy:
@@ -428,7 +451,7 @@ def test_a_caller_that_is_accepted_as_the_endpoint_closes_is_hung_up_on(tmp_path
             listener = node.endpoint._listener
             select.select([listener._socket], [], [], 5)
             listener._accept()
-            (accepted,) = listener._handshakes.values()
+            ((accepted, _),) = listener._handshakes.values()
             await node.endpoint.close()  # The handshake's task has not had a turn yet.
             assert accepted.fileno() == -1
             assert caller.recv(1) == b""

@@ -16,7 +16,7 @@ import math
 import ssl
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -30,6 +30,8 @@ _BATCH_LENGTH: Final = 1 << 20
 """The number of bytes that are read or written before other connections are served."""
 _HELLO_LENGTH_MAX: Final = 384
 _UNKNOWN_INSTANCE: Final = bytes(16)
+_RESTRICTED_REFILL_S: Final = 4.0
+_RESTRICTED_FRAMES_PER_S: Final = 500.0
 
 
 Receipt = tuple[bytes, int]
@@ -109,19 +111,23 @@ class Link:
     __slots__ = (
         "_first",
         "_position",
+        "byte_bucket",
         "clock_ahead_s",
         "connection",
         "consumed",
         "delivered",
         "failure",
+        "frame_bucket",
         "has_timer",
         "last_acknowledged",
+        "limits",
         "peer_instance_id",
         "queued_bytes",
         "unacknowledged",
     )
 
-    def __init__(self) -> None:
+    def __init__(self, limits: LinkLimits, now: float) -> None:
+        self.set_limits(limits, now)
         self.connection: Connection | None = None
         self.peer_instance_id = _UNKNOWN_INSTANCE
         self.unacknowledged: deque[bytes] = deque()
@@ -134,6 +140,13 @@ class Link:
         self.has_timer = False  # A delayed acknowledgement is scheduled.
         self.failure: TransportError | None = None
         self.clock_ahead_s = 0.0  # How far the peer's clock was ahead at its last hello.
+
+    def set_limits(self, limits: LinkLimits, now: float) -> None:
+        """Apply the limits of this peer. Its rates are kept here, so a reconnect resets nothing."""
+        self.limits = limits
+        bytes_per_s, frames_per_s = limits.receive_bytes_per_s, limits.receive_frames_per_s
+        self.byte_bucket = TokenBucket(bytes_per_s, 2 * bytes_per_s, now)
+        self.frame_bucket = TokenBucket(frames_per_s, 2 * frames_per_s, now)
 
     @property
     def has_unsent(self) -> bool:
@@ -189,7 +202,7 @@ class LinkLimits:
     frame_length_max : bytes
         Longest frame accepted or sent.
     queue_bytes_max, queue_frames_max
-        The limits on unacknowledged data for one peer. Further messages are dropped and counted.
+        Once this much is unacknowledged by one peer, further messages are dropped and counted.
     receive_bytes_per_s, receive_frames_per_s
         The receive rate limits. A faster peer is throttled, not disconnected.
     accept_per_s, accept_burst
@@ -221,6 +234,18 @@ class LinkLimits:
     backoff_min_s: float = 0.02
     backoff_max_s: float = 2.0
     dial_back_s: float = math.inf
+
+    def restricted(self, bytes_max: int | None) -> LinkLimits:
+        """Return the limits for a peer that needs no frame longer than ``bytes_max``."""
+        if bytes_max is None:
+            return self
+        return replace(
+            self,
+            frame_length_max=min(self.frame_length_max, bytes_max),
+            queue_bytes_max=min(self.queue_bytes_max, bytes_max),
+            receive_bytes_per_s=min(self.receive_bytes_per_s, bytes_max / _RESTRICTED_REFILL_S),
+            receive_frames_per_s=min(self.receive_frames_per_s, _RESTRICTED_FRAMES_PER_S),
+        )
 
 
 @dataclass(slots=True)
@@ -267,7 +292,6 @@ class ConnectionOwner(Protocol):
 
     codec: wire.Codec
     deliver: Deliver
-    limits: LinkLimits
     metrics: Metrics
     loop: asyncio.AbstractEventLoop
     now: Callable[[], float]
@@ -303,13 +327,6 @@ class Connection:
         self.is_attached = False
         self._bytes_read = 0
         self._frames_read = 0
-        limits, now = endpoint.limits, self.last_received_s
-        self._byte_bucket = TokenBucket(
-            limits.receive_bytes_per_s, 2 * limits.receive_bytes_per_s, now
-        )
-        self._frame_bucket = TokenBucket(
-            limits.receive_frames_per_s, 2 * limits.receive_frames_per_s, now
-        )
         self._loop.add_reader(self._descriptor, self.read)
         self._loop.call_soon(self.read)  # The TLS layer may already have buffered frames.
 
@@ -340,6 +357,8 @@ class Connection:
 
     def _read_until(self, bytes_read_max: int) -> None:
         while self._bytes_read < bytes_read_max:
+            if self.link is not None:
+                self._reader.length_max = self.link.limits.frame_length_max
             count = self._socket.recv_into(self._reader.buffer())
             if count == 0:
                 self.close("the peer closed the connection")
@@ -363,7 +382,6 @@ class Connection:
                 hello = _hello_decoder.decode(frame.body)
             except msgspec.DecodeError:
                 raise wire.MalformedFrame("the peer's hello is malformed") from None
-            self._reader.length_max = endpoint.limits.frame_length_max
             endpoint.attach(self, hello)
             return
         endpoint.metrics.frames_received += 1
@@ -385,10 +403,12 @@ class Connection:
             raise wire.MalformedFrame("the peer sent a second hello")
 
     def _throttle(self, byte_count: int) -> None:
+        if (link := self.link) is None:
+            return
         frame_count, self._frames_read = self._frames_read, 0
         wait = max(
-            self._byte_bucket.take(byte_count, self.last_received_s),
-            self._frame_bucket.take(frame_count, self.last_received_s),
+            link.byte_bucket.take(byte_count, self.last_received_s),
+            link.frame_bucket.take(frame_count, self.last_received_s),
         )
         if wait > 0.001:
             self._endpoint.metrics.throttled += 1

@@ -65,6 +65,8 @@ class Peer:
         None for a process that only dials.
     verify_key : 32 bytes
         The public Ed25519 key with which it must sign the handshake.
+    bytes_max
+        The longest frame that its role needs. It also lowers its receive rates and its queue.
     """
 
     node: NodeId
@@ -72,6 +74,7 @@ class Peer:
     host: str = "127.0.0.1"
     port: int | None = None
     verify_key: bytes
+    bytes_max: int | None = None
 
 
 @dataclass(slots=True)
@@ -192,7 +195,11 @@ class Endpoint:
                 for connection in [each for each in self._connections if each.node == node]:
                     connection.close("no longer in the membership directory")
         for node, peer in directory.items():
-            self._links.setdefault(node, Link())
+            limits = self.limits.restricted(peer.bytes_max)
+            if node not in self._links:
+                self._links[node] = Link(limits, self.now())
+            elif self._links[node].limits != limits:
+                self._links[node].set_limits(limits, self.now())
             if node in self._diallers:
                 self._diallers[node].wake.set()
             elif self._dials(peer):
@@ -291,7 +298,7 @@ class Endpoint:
             )
         if (
             link is None
-            or link.queued_bytes + len(body) > limits.queue_bytes_max
+            or link.queued_bytes >= link.limits.queue_bytes_max
             or len(link.unacknowledged) >= limits.queue_frames_max
         ):
             self.metrics.messages_dropped += 1

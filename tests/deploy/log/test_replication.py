@@ -21,7 +21,7 @@ from tests.support.sum_services import signer_of
 from veilgrid.deploy.log import folder
 from veilgrid.deploy.log.execution import CHECKPOINT_INTERVAL, encode_entry
 from veilgrid.deploy.log.follower import Follower, ForkError, extension_of
-from veilgrid.deploy.log.messages import Consensus, Extension, Head
+from veilgrid.deploy.log.messages import Consensus, Extension, Fetch, Head
 from veilgrid.deploy.log.outbox import Answer, answer, post
 from veilgrid.deploy.log.records import (
     Entry,
@@ -53,8 +53,10 @@ from veilgrid.ledger.pbft.messages import (
     Request,
     SigningContext,
     StatePart,
+    ViewChange,
     batch_digest,
 )
+from veilgrid.ledger.pbft.view_change_rules import view_change_statement
 from veilgrid.ledger.pbft.wal_records import BatchCommitted, SnapshotStored
 from veilgrid.machine import Received, Send, TimerFired
 from veilgrid.runtime.simulator import FaultModel
@@ -231,6 +233,81 @@ def test_a_primary_cannot_hold_a_member_back_by_ordering_one_request_before_each
         for party in backups:
             community.world.post(party, Received("party-1", Consensus(proposal)))
     assert is_declared(community, "party-2")
+
+
+def test_a_request_that_only_the_backups_hold_deposes_no_honest_primary() -> None:
+    """A corrupt party passes it on to them, so that they would time it in vain."""
+    community = LogWorld.founded()
+    request = Consensus(signed_request(community, "anna", DECLARATION))
+    for party in ("party-2", "party-3"):
+        community.world.post(party, Received("party-4", request))
+    community.run(30)
+    assert is_declared(community, "party-2")
+    assert community.log("party-2")._core.views.view == 0
+
+
+def test_view_changes_without_requests_do_not_lengthen_the_timeout() -> None:
+    """A corrupt party that had provoked them could then hold a member back for minutes."""
+    community = LogWorld.founded()
+    signing = SigningContext(community.log("anna").log_id)
+    for view in range(1, 9):
+        for sender in ("party-1", "party-2"):
+            unsigned = ViewChange(view, None, (), sender, b"")
+            statement = view_change_statement(unsigned)
+            signature = signing.sign(signer_of(sender), "view-change", *statement)
+            change = Consensus(replace(unsigned, signature=signature))
+            for party in community.state().parties():
+                community.world.post(party, Received(sender, change))
+        community.run(1)
+    assert community.log("party-3")._core.primary == "party-1"
+    community.world.crash("party-1")
+    assert community.execute("anna", DECLARATION, 10) == ACCEPTED
+
+
+@pytest.mark.parametrize("party_count", [3, 4])
+def test_a_log_whose_batches_outlast_the_timeout_still_advances(party_count: int) -> None:
+    community = LogWorld.founded(party_count)
+
+    def delay(sender, send):
+        community.world.post(send.to, Received(sender, send.message), 4 * 10**9)
+        return []
+
+    community.tamper = delay
+    for sender in ("anna", "ben", "site-1"):
+        post(community.settings[sender], DECLARATION)
+        community.run(3)
+    community.run(200)
+    assert len(community.state().topic(DECLARATION.topic).submissions) == 3
+
+
+def test_a_snapshot_arrives_although_each_answer_takes_longer_than_a_tick() -> None:
+    community = LogWorld.founded()
+    fill(community)
+    source = community.log("party-2")._core
+    replica = type(source)("party-4", source.genesis, signer_of("party-4"), ())
+    replica.handle(Received("party-2", source.lineage))
+    late: list[Send] = []
+    for _ in range(20):
+        effects = replica.handle(TimerFired("status"))
+        for send in late:
+            for part in source.handle(Received("party-4", send.message)):
+                replica.handle(Received(send.to, part.message))
+        late = [e for e in effects if isinstance(getattr(e, "message", None), FetchState)]
+    assert replica.head.stable == CHECKPOINT_INTERVAL
+
+
+def test_only_the_parties_and_the_operator_may_send_frames_of_any_length() -> None:
+    peers = LogWorld.founded().machine("party-1").context.directory.peers()
+    limits = {peer.node: peer.bytes_max for peer in peers if peer.bytes_max}
+    assert limits == {"anna": 16e6, "ben": 16e6, "site-1": 48e6}
+
+
+def test_a_party_sends_no_answer_that_a_frame_cannot_carry(monkeypatch) -> None:
+    """Its link would raise an error, and all of its services would start again."""
+    log, fetch = LogWorld.founded().log("party-2"), Fetch(Head(0, 0))
+    assert any(isinstance(effect.message, Extension) for effect in log.on_message("anna", fetch))
+    monkeypatch.setattr("veilgrid.deploy.log.host.FRAME_LENGTH_MAX", 2000)
+    assert not log.on_message("anna", fetch)
 
 
 def test_a_party_keeps_no_padded_message_of_another() -> None:

@@ -47,6 +47,7 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
+from veilgrid.runtime.codec import FRAME_LENGTH_MAX
 from veilgrid.signature import SupportsSigning
 
 _STATUS: Final = "status"
@@ -303,15 +304,15 @@ class LogHost:
                 return [Send(sender, own), *effects] if is_query or is_ahead else effects
             case Fetch(head) if self._served_bytes.left(sender, now_s) > 0:
                 extension = replica.extension(head)
-                self._served_bytes.spend(sender, len(encode(extension)) + 1000, now_s)
-                return [Send(sender, extension)]
+                self._served_bytes.spend(sender, size := len(encode(extension)) + 1000, now_s)
+                return [Send(sender, extension)] if size < FRAME_LENGTH_MAX else []
             case Consensus(Request() as request) if replica.is_new(request):
-                if replica.service.senders().get(request.client) != sender:
-                    return replica.handle(Received(sender, request)) if is_replica else []
-                if not is_replica and self._requests.left(sender, now_s) < 1:
-                    return []
-                self._requests.spend(sender, 1 + sum(map(len, request.operations)) / 1e5, now_s)
-                return replica.handle(Received(NodeId(request.client), request))
+                if not is_replica:
+                    is_own = replica.service.senders().get(request.client) == sender
+                    if not is_own or self._requests.left(sender, now_s) < 1:
+                        return []
+                    self._requests.spend(sender, 1 + sum(map(len, request.operations)) / 1e5, now_s)
+                return replica.handle(Received(sender, request))
             case Consensus(inner) if is_replica and not isinstance(inner, Request):
                 is_large = isinstance(
                     inner, PrePrepare | FetchedBatch | StatePart | NewView | Lineage

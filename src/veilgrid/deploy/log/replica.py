@@ -27,7 +27,7 @@ from veilgrid.ledger.pbft.wal_records import (
     SnapshotStored,
     ViewChangeSent,
 )
-from veilgrid.machine import Effect, NodeId, Persist
+from veilgrid.machine import Effect, NodeId, Persist, Send
 from veilgrid.signature import KEY_LENGTH, SupportsSigning
 
 OPERATIONS_MAX: Final = 64
@@ -145,10 +145,19 @@ class LogReplica(Replica):
         return (self._timed_request if is_waiting else None) or super()._oldest_pending()
 
     def _update_view_timer(self) -> list[Effect]:
-        timed, effects = self._timed_request, super()._update_view_timer()
+        timed = self._timed_request
+        if timed is None and self._is_active:  # No request has needed the longer timeout.
+            self.views.attempts = 0
+        effects = super()._update_view_timer()
         if self._timed_request != timed:
             self._timed_together = set(self._pending_requests)
         return effects
+
+    def _set_view_timer(self) -> list[Effect]:
+        """Give the primary all requests that are timed, so that an honest one is not deposed."""
+        is_backup = self._is_active and self.primary != self.me
+        requests = self._pending_requests.values() if is_backup else ()
+        return [*(Send(self.primary, request) for request in requests), *super()._set_view_timer()]
 
     def _on_state_part(self, sender: NodeId, part: StatePart) -> list[Effect]:
         is_bounded = part.part_count <= _SNAPSHOT_PARTS_MAX

@@ -29,6 +29,8 @@ from veilgrid.runtime.transport import Peer
 __all__ = ["Directory", "RecordedDay", "is_run_by_operator", "member_buses"]
 
 _KEY: Final = re.compile("[0-9a-f]{64}")
+_BYTES_PER_BUS_MAX: Final = 16_000_000
+"""A site's longest message is its input to a bill: 0.1 MB for a month of one meter."""
 
 
 class RecordedDay(NamedTuple):
@@ -157,6 +159,9 @@ class Directory:
                 host=entry.host,
                 port=entry.port if entry.role in ("operator", "party") else None,
                 verify_key=bytes.fromhex(entry.verify_key),
+                bytes_max=None
+                if entry.role in ("operator", "party")
+                else _BYTES_PER_BUS_MAX * max(len(entry.buses), 1),
             )
             for entry in (self._readers | self.entries).values()
             if entry.node != me.node

@@ -9,6 +9,7 @@ from typing import Final
 
 import msgspec
 
+from veilgrid.deploy.daily.prices import day_terms
 from veilgrid.deploy.daily.sources import charter_inputs, read_inputs_file
 from veilgrid.deploy.log.records import (
     LOCAL_KEYS,
@@ -19,15 +20,16 @@ from veilgrid.deploy.log.records import (
     Propose,
     is_run_by_operator,
 )
-from veilgrid.deploy.log.view import LogState
+from veilgrid.deploy.log.view import Enacted, LogState
 from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, PUBLIC_SCENARIO_FOLDER
 from veilgrid.deploy.service.billing.contracts import MEMBERS_FILE, SHARES_FILE
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.process import Context, Service
 from veilgrid.deploy.settings import INPUTS_FILE, DeploymentFile, ProcessEntry, Settings
-from veilgrid.errors import SetupError
+from veilgrid.errors import SetupError, VeilgridError
 from veilgrid.machine import Effect
 from veilgrid.scenario.folders import open_scenario
+from veilgrid.sealed.public_parameters_file import PublicParametersFile
 
 _FOUNDING: Final = "first_charter"
 _CONTRACT_TABLES: Final = (MEMBERS_FILE, SHARES_FILE)
@@ -131,7 +133,8 @@ class Founding(Service):
                 is_genuine = state.processes()[proposal.proposer].role == "operator"
                 if is_genuine and isinstance(found := proposal.change, Found):
                     if key not in self._verdicts:
-                        self._verdicts = {key: disagreement(self._settings, found)}
+                        verdict = disagreement(self._settings, found) or _file_problem(state, found)
+                        self._verdicts = {key: verdict}
                     problem = self._verdicts[key]
                     if not problem and self._settings.node not in proposal.approvers:
                         context.log.submit(Approve(key))
@@ -146,6 +149,17 @@ class Founding(Service):
             log.submit(proposal)
         rejection = log.rejection(proposal)
         return f"the log rejects the files of this folder: {rejection}" if rejection else ""
+
+
+def _file_problem(state: LogState, found: Found) -> str:
+    """Return why nobody could plan with the files of a founding record; empty if they can."""
+    founded = msgspec.structs.replace(state, charters=(Enacted(found.charter, "", 0, ()),))
+    try:
+        day_terms(founded, founded.today)
+        PublicParametersFile.decode(found.charter.files[PUBLIC_PARAMETERS_FILE], "the charter")
+    except (VeilgridError, ValueError, KeyError, RecursionError) as error:
+        return f"the operator has proposed a first charter with an invalid file: {str(error)!r}"
+    return ""
 
 
 def _disputed_members(settings: Settings, found: Found) -> list[str]:

@@ -6,7 +6,7 @@ Handlers do no I/O and return effects (:mod:`veilgrid.machine`).
 """
 
 from veilgrid.ledger.pbft._state import ReplicaState
-from veilgrid.ledger.pbft.checkpoint import checkpoint_accusation
+from veilgrid.ledger.pbft.checkpoint import SnapshotDownload, checkpoint_accusation
 from veilgrid.ledger.pbft.messages import (
     Checkpoint,
     CheckpointCertified,
@@ -76,7 +76,7 @@ class Checkpointing(ReplicaState):
             s: version for s, version in self.state_versions.items() if s >= sequence
         }
         if self.transfer.sequence <= sequence:
-            self.transfer.target = None
+            self.transfer = SnapshotDownload()
         next_configuration = self.state_versions[sequence].metadata.configuration
         if next_configuration.number > self.configuration.number:
             self.reconfigurations = (*self.reconfigurations, (certificate, next_configuration))

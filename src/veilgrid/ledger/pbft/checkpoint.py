@@ -19,6 +19,7 @@ from veilgrid.ledger.pbft.messages import (
 
 _VOTES_PER_REPLICA_MAX: Final = 8
 _TICKS_PER_ATTEMPT: Final = 4
+_ATTEMPTS_PER_SILENT_TICK: Final = 3
 
 
 @dataclass(slots=True)
@@ -85,9 +86,10 @@ class SnapshotDownload:
         this replica.
     has_progressed
         Whether a part has arrived since the last timer tick.
-    ticks
-        The timer ticks since this peer was chosen. Each peer gets more than the one before, so a
-        corrupt one cannot keep the download for ever, and a slow honest one finishes in the end.
+    ticks, silent_ticks
+        The timer ticks since this peer was chosen, and since its last part. Both have limits that
+        grow from peer to peer, so a corrupt one cannot keep the download for ever, and a slow
+        honest one finishes in the end.
     """
 
     target: Lineage | None = None
@@ -95,6 +97,7 @@ class SnapshotDownload:
     peer: int = 0
     has_progressed: bool = False
     ticks: int = 0
+    silent_ticks: int = 0
 
     @property
     def sequence(self) -> int:
@@ -113,8 +116,10 @@ class SnapshotDownload:
         if self.target is None:
             return None
         self.ticks += 1
-        if not self.has_progressed or self.ticks > _TICKS_PER_ATTEMPT * (self.peer + 1):
-            self.peer, self.parts, self.ticks = self.peer + 1, [], 0
+        self.silent_ticks = 0 if self.has_progressed else self.silent_ticks + 1
+        is_silent = self.silent_ticks > self.peer // _ATTEMPTS_PER_SILENT_TICK
+        if is_silent or self.ticks > _TICKS_PER_ATTEMPT * (self.peer + 1):
+            self.peer, self.parts, self.ticks, self.silent_ticks = self.peer + 1, [], 0, 0
         self.has_progressed = False
         return FetchState(self.sequence, len(self.parts))
 
