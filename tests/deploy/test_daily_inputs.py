@@ -5,6 +5,7 @@ import hashlib
 import json
 import shutil
 import tomllib
+import zlib
 from datetime import datetime
 from pathlib import Path
 
@@ -425,6 +426,30 @@ def test_a_small_message_cannot_declare_a_huge_problem(community: Community) -> 
     huge = Declaration((msgspec.structs.replace(site, arrays=site.arrays | entries),))
     community.log.execute("dora-site", Submit(run_topic(NEXT), encode_declaration(huge)))
     assert community.open(NEXT, SITES).excluded == {"dora-site": "its declaration is too large"}
+
+
+@pytest.mark.parametrize("depth", [1, 5000])
+def test_unknown_fields_are_rejected_however_deeply_they_nest(community: Community, depth) -> None:
+    """Skipping them would exhaust the stack of every process, or only of some."""
+
+    def with_field(value) -> bytes:
+        nested = msgspec.Raw(b"\x91" * depth + b"\x00")
+        return msgspec.msgpack.encode(msgspec.to_builtins(value) | {"extra": nested})
+
+    community.begin(NEXT)
+    street = open_scenario(community.home / "street")
+    (site,) = make_declaration(street, ["home-3"]).sites
+    contents = {
+        "cleo-site": msgspec.msgpack.encode({"sites": [msgspec.Raw(with_field(site))]}),
+        "dora-site": with_field(make_declaration(street, ["home-4"])),
+    }
+    for node, content in contents.items():
+        community.log.execute(node, Submit(run_topic(NEXT), zlib.compress(content)))
+    prices = with_field(Reading(values=(1.0,) * 24))
+    community.log.execute("operator", Submit(price_topic(NEXT.day, "buy"), prices))
+    daily_inputs = community.close_gate(NEXT, EVERYBODY)["party-1"].daily_inputs
+    assert daily_inputs.excluded == dict.fromkeys(contents, "its declaration is malformed")
+    assert len(daily_inputs.inputs.estimated["buy"]) == 24
 
 
 def test_members_join_leave_and_change_keys_without_the_others_doing_anything(

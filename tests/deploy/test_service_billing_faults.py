@@ -4,12 +4,14 @@ import os
 import shutil
 from dataclasses import replace as replace_field
 from datetime import date, timedelta
+from types import SimpleNamespace
 
 import msgspec
 import numpy as np
 import pandas as pd
 import pytest
 from msgspec.structs import replace
+from nacl.public import PublicKey, SealedBox
 
 import veilgrid
 from tests.support.billing_service import (
@@ -37,6 +39,7 @@ from veilgrid.deploy.service.billing.bill_messages import (
     CertifiedInput,
     Claims,
 )
+from veilgrid.deploy.service.billing.bills import Note
 from veilgrid.deploy.service.billing.periods import make_bill_job, recent_periods
 from veilgrid.deploy.service.billing.slots import bill_topic, is_group_large_enough, terms_topic
 from veilgrid.deploy.service.directory import Directory
@@ -47,7 +50,7 @@ from veilgrid.machine import Send
 from veilgrid.mpc.inputs.client import Mailbox
 from veilgrid.runtime.codec import Codec
 from veilgrid.secret import Secret
-from veilgrid.signature import Signer
+from veilgrid.signature import Signer, derive_encryption_key
 
 DAY = date(2026, 10, 22)
 FIRST = BillSlot(str(DAY), 0)
@@ -277,6 +280,27 @@ def test_the_operator_and_its_party_cannot_choose_terms_or_accounts(street):
     street.run(SLOT_S)
     assert_statements(street, NET_KWH)
     assert [len(bill.statements) for bill in street.bills(DAY)] == [4]
+
+
+def test_deeply_nested_fields_split_no_parties_and_stop_no_member(street):
+    slot, claims = [str(DAY), 0], {}
+    header = {"slot": slot, "node": "n", "verify_key": b"", "claims": claims, "digest": b""}
+    certified = {"header": header, "receipts": {}}
+    assert msgspec.convert(certified, CertifiedInput).header.slot == FIRST
+    for wrong in (
+        certified | {"extra": 0},
+        *(
+            certified | {"header": header | part}
+            for part in ({"extra": 0}, {"claims": {"extra": 0}}, {"slot": [*slot, 0]})
+        ),
+    ):
+        with pytest.raises(msgspec.ValidationError):
+            msgspec.msgpack.decode(msgspec.msgpack.encode(wrong), type=CertifiedInput)
+    street.start(node := f"{NAMES[1]}-site")
+    site = street.machines[node].services["bills"]
+    box = SealedBox(PublicKey(derive_encryption_key(site.context.signer.verify_key)))
+    nested = msgspec.msgpack.encode({"extra": msgspec.Raw(b"\x91" * 5000 + b"\x00")})
+    assert site._open_note(SimpleNamespace(notes={node: box.encrypt(nested)})) == Note()
 
 
 def test_a_wrong_clock_and_a_corrupt_party_open_no_slot_early(street):

@@ -9,6 +9,7 @@ from tests.support.log_world import TODAY, TOMORROW, LogWorld
 from veilgrid.deploy.daily.messages import DailyInputs
 from veilgrid.deploy.daily.store import load_record
 from veilgrid.deploy.log.folder import read_state
+from veilgrid.deploy.service import founding
 from veilgrid.deploy.settings import read_settings
 
 HOSTS = {
@@ -96,6 +97,15 @@ def test_the_operator_cannot_use_the_upgrade_to_add_a_process(home: Path) -> Non
     community = start(home)
     assert not community.state().is_founded
     assert "the entry of extra" in problem_of(community, "coop-party")
+
+
+@pytest.mark.parametrize("name", ["inputs.toml", "public/buses.csv"])
+def test_no_party_approves_a_first_charter_with_an_unreadable_file(home, monkeypatch, name) -> None:
+    read = founding.installed_files
+    monkeypatch.setattr(founding, "installed_files", lambda own: read(own) | {name: b"\xff["})
+    community = start(home)
+    assert not community.state().is_founded
+    assert "an invalid file" in problem_of(community, "coop-party")
 
 
 def test_a_member_accepts_no_charter_that_differs_from_its_own_files(home: Path) -> None:

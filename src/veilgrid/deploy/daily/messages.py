@@ -5,6 +5,8 @@
 2. Each site process submits a :class:`Declaration` of its devices' public structure.
 3. The parties close the run, and everybody derives the :class:`DailyInputs`.
 
+The values in the log reject unknown fields, since skipping a nested one can exhaust the stack.
+
 File names call the daily inputs the *bulletin*, and the public parameters the *register*. In stored
 files, ``turn`` is the ID of the run and ``directory`` the text of the membership file.
 """
@@ -49,7 +51,7 @@ class OperatorInputs(msgspec.Struct, frozen=True, kw_only=True):
     warnings: tuple[str, ...]
 
 
-class Reading(msgspec.Struct, frozen=True, kw_only=True):
+class Reading(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The values that a source gives for one day.
 
     Attributes
@@ -73,7 +75,7 @@ class Reading(msgspec.Struct, frozen=True, kw_only=True):
         return bool(self.values) and None not in self.values
 
 
-class DeclaredSite(msgspec.Struct, frozen=True, kw_only=True):
+class DeclaredSite(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The public structure of one site's problem.
 
     Attributes
@@ -90,7 +92,7 @@ class DeclaredSite(msgspec.Struct, frozen=True, kw_only=True):
     arrays: dict[str, list[int]]
 
 
-class Declaration(msgspec.Struct, frozen=True):
+class Declaration(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The sites of one process; none if its files are invalid. The details stay in its own log."""
 
     sites: tuple[DeclaredSite, ...]

@@ -333,7 +333,7 @@ class BillingClient(BillingService):
         try:
             plain = SealedBox(key).decrypt(bill.notes.get(self.me, b""))
             note = msgspec.msgpack.decode(plain, type=Note)
-        except (CryptoError, msgspec.DecodeError, UnicodeDecodeError):
+        except (CryptoError, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return Note()
         count = bill.job.terms.horizon.interval_count
         is_valid = all({len(m.drawn), len(m.fed_in)} == {count} for m in note.meters.values())

@@ -17,7 +17,9 @@ SLOT_COUNT: Final = 3
 _Energy = Annotated[int, msgspec.Meta(ge=0, le=10**12)] | None
 
 
-class BillSlot(msgspec.Struct, frozen=True, order=True, array_like=True):
+class BillSlot(
+    msgspec.Struct, frozen=True, order=True, array_like=True, forbid_unknown_fields=True
+):
     """One of a period's occasions for a bill. ``label`` is the period's first day."""
 
     label: Annotated[str, msgspec.Meta(pattern=r"\A[0-9]{4}-[0-9]{2}-[0-9]{2}\Z")]
@@ -108,7 +110,7 @@ class SuppliedMeter(msgspec.Struct, frozen=True):
     substitutes: tuple[int, ...] = ()
 
 
-class Claims(msgspec.Struct, frozen=True, kw_only=True):
+class Claims(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """What a process states about its input.
 
     Attributes
@@ -129,7 +131,7 @@ class Claims(msgspec.Struct, frozen=True, kw_only=True):
     is_changed: bool = True
 
 
-class InputHeader(msgspec.Struct, frozen=True):
+class InputHeader(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The public part of a process's input to a slot; ``digest`` is that of its `InputBody`."""
 
     slot: BillSlot
@@ -160,8 +162,11 @@ class BillReceipt(msgspec.Struct, frozen=True, tag=True):
     signature: bytes
 
 
-class CertifiedInput(msgspec.Struct, frozen=True):
-    """What the log orders: a header, and the receipts of the parties by name."""
+class CertifiedInput(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """What the log orders: a header, and the receipts of the parties by name.
+
+    No part has unknown fields: whether a nested one can be skipped depends on the reader's stack.
+    """
 
     header: InputHeader
     receipts: dict[str, bytes]
