@@ -238,10 +238,6 @@ def test_a_founding_party_sees_what_it_approves(installed: Path, tmp_path: Path)
         (dso / "deployment.toml").write_text(original.replace(old, new))
         return veilgrid("join", coop, write_bundles(dso)[1])
 
-    with pytest.raises(SetupError, match="says that 'dso' runs third-party"):
-        install('organisation = "third"', 'organisation = "dso"')
-    with pytest.raises(SetupError, match="says that 'third' runs operator"):
-        install('organisation = "dso"', 'organisation = "third"')
     output = install("format = 1", "format = 1\nsignal_noise_kw = 0.0")
     assert "has set signal_noise_kw: 0.5 -> 0.0; a lower value" in output
     assert "each is real:\n  site anna-site for home-1 with the key" in output
@@ -330,7 +326,7 @@ def test_a_member_leaves_and_returns_to_its_account(community: ChangingCommunity
     community.world.skip_days(2)
     output = veilgrid("member", "invite", community.dso, "home-1", "--name", "anna")
     assert "its account continues" in output
-    community.join("anna", output.split()[-2])
+    community.approve(community.join("anna", output.split()[-2]), "coop")
     member = community.state("anna").members["anna-site"]
     assert [member.includes(f"2026-10-0{day}") for day in range(5, 9)] == [True, False, False, True]
 

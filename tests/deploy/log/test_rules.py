@@ -144,6 +144,10 @@ def test_two_false_clocks_do_not_move_the_day_and_one_does_not_shorten_the_notic
             Rejection.PARTY_CHANGE,
         ),
         ({"adding": [entry("party-5", "party", "anna", port=1)]}, Rejection.PARTY_CHANGE),
+        (
+            {"adding": [entry("town-party", "party", port=1, organisation="firm-1")]},
+            Rejection.INVALID_CHARTER,
+        ),
     ],
 )
 def test_an_invalid_charter_is_rejected_when_it_is_proposed(changes, rejection) -> None:
@@ -169,6 +173,41 @@ def test_a_founding_names_the_parties_of_the_first_configuration() -> None:
     state, found = LogState(Log().state.founders), Found(Charter.of(street(3), BUSES, {}), ())
     assert apply(state, "operator", Entry(0, Propose(found)))[1] is Rejection.PARTY_CHANGE
     assert apply(state, "party-1", Entry(0, Close(RUN)))[1] is Rejection.NOT_FOUNDED
+
+
+@pytest.mark.parametrize(("label", "name"), [("coop", "coop"), ("", "coop-party")])
+def test_the_operator_founds_nothing_under_the_name_of_another_party(label, name) -> None:
+    operator, *others = street(3).process
+    coop = entry("coop-party", "party", port=1, organisation=label)
+    for organisation, rejection in (("firm-1", None), (name, Rejection.INVALID_CHARTER)):
+        entries = (replace(operator, organisation=organisation), coop, *others)
+        found = Found(Charter.of(replace(street(3), process=entries), BUSES, {}), ())
+        state = LogApplication(first_configuration(entries)).genesis()
+        assert apply(state, "operator", Entry(int(START_S), Propose(found)))[1] is rejection
+
+
+def test_a_rotation_takes_only_the_operators_own_party_and_only_one_on_a_day() -> None:
+    def rotation(node: str) -> Propose:
+        change = charter_change(log.state)
+        keys = (log.state.processes()[node].verify_key, join(f"new {node}").verify_key)
+        settings = change.charter.settings.replace(*map(str.encode, keys))
+        return Propose(replace(change, charter=replace(change.charter, settings=settings)))
+
+    log = Log(notice_days=0)
+    assert log.execute("operator", rotation("party-2")) is Rejection.PARTY_CHANGE
+    log.each(PARTIES[:3], rotation("party-1"))
+    # Two of the four old parties would be gone, and could not hand the log over.
+    change = charter_change(log.state, without=["party-4"], adding=[entry("new", "party", port=1)])
+    assert log.execute("party-2", Propose(change)) is Rejection.PARTY_CHANGE
+
+
+def test_one_organisation_cannot_bring_back_a_member_that_has_left() -> None:
+    log = Log()
+    log.each(["anna"], Leave())
+    log.each(["operator", "party-1"], Propose(log.state.members["anna"].join))
+    assert not log.state.members["anna"].includes(TOMORROW)
+    log.each(["party-2"], Propose(log.state.members["anna"].join))
+    assert log.state.members["anna"].includes(TOMORROW)
 
 
 def test_two_different_organisations_confirm_a_member_and_three_parties_remove_it() -> None:

@@ -7,7 +7,7 @@ meters, or if its conditions change.
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
@@ -153,6 +153,16 @@ def listed_names(file: InputFile) -> list[str]:
         return []
     columns = ("member", find_columns(table, _CONTRACT_NAMES, diagnostics).get("meter", "member"))
     return list(dict.fromkeys(row.cells[c] for row in table.rows for c in columns if row.cells[c]))
+
+
+def has_times_of_day(file: InputFile) -> bool:
+    """Return whether a row may start or end at another time than the local midnight."""
+    if not file.data:
+        return False
+    table = _member_table(file, ("member",), ("share", "start", "end"), Diagnostics())
+    texts = (text for row in table.rows for c in ("start", "end") if (text := row.cells.get(c)))
+    moments = (moment for text in texts for moment in parse_time(text, date.min) if moment)
+    return any(moment.tzinfo or moment.time() != time.min for moment in moments)
 
 
 def read_shares(file: InputFile, diagnostics: Diagnostics) -> dict[str, float]:

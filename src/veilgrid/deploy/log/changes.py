@@ -72,8 +72,8 @@ def end_membership(state: LogState, node: str) -> LogState | Rejection:
 def is_key_rotation(old: Charter, new: Charter) -> bool:
     """Return whether two charters differ only in keys that the operator's own folder has made.
 
-    Nobody new gains access, so this needs no notice. The old key of a party is gone, so the other
-    parties must be a quorum.
+    Nobody new gains access, so this needs no notice; a party of an earlier operator does not
+    qualify. The old key of a party is gone, so the other parties must be a quorum.
     """
     before, after = old.deployment.process, new.deployment.process
     pairs = [(a, b) for a, b in zip(before, after, strict=False) if a != b]
@@ -81,6 +81,7 @@ def is_key_rotation(old: Charter, new: Charter) -> bool:
     return (
         len(before) == len(after)
         and all(_OWN_NODE.fullmatch(a.node) for a, _ in pairs)
+        and all(a.organisation == old.operator.organisation for a, _ in pairs if a.role != "site")
         and all(replace(b, verify_key=a.verify_key) == a for a, b in pairs)
         and party_count - rotated_count >= quorum(party_count)
         and (old.buses, old.files) == (new.buses, new.files)
@@ -100,6 +101,9 @@ def _found(state: LogState, change: Found, approvers: tuple[str, ...]) -> LogSta
     charter = change.charter
     if not _is_well_formed(charter) or any(check_schedule(charter.deployment, "")):
         return Rejection.INVALID_CHARTER
+    others = [entry for entry in charter.parties if not _OWN_NODE.fullmatch(entry.node)]
+    if charter.operator.organisation in {entry.organisation or entry.node for entry in others}:
+        return Rejection.INVALID_CHARTER  # Beside its own party, the operator would count as two.
     if len(change.members) + len(change.former) > _BUSES_MAX:
         return Rejection.TOO_MANY
     named = [(p.node, p.role, p.verify_key) for p in (charter.operator, *charter.parties)]
@@ -169,8 +173,8 @@ def _check_successors(state: LogState, charter: Charter, start_day: str) -> Reje
         )
         if entry.verify_key in keys or (entry.node in names and not is_successor):
             return Rejection.PARTY_CHANGE if entry.role == "party" else Rejection.NAME_TAKEN
-    before = {entry.node for entry in state.charter_on(add_days(start_day, -1)).parties}
-    after = {entry.node for entry in charter.parties}
+    before = {entry.verify_key for entry in state.charter_on(add_days(start_day, -1)).parties}
+    after = {entry.verify_key for entry in charter.parties}
     return Rejection.PARTY_CHANGE if max(len(after - before), len(before - after)) > 1 else None
 
 
@@ -269,8 +273,10 @@ def _is_well_formed(charter: Charter) -> bool:
         return False
     entries = deployment.process
     organisations = {entry.organisation or entry.node for entry in charter.parties}
+    requested = [entry for entry in charter.parties if entry.node.endswith("-party")]
     return (
         deployment.scheme == "sealed"
+        and all(e.organisation in ("", e.node.removesuffix("-party")) for e in requested)
         and bool(deployment.daily_inputs_port)
         and sum(entry.role == "operator" for entry in entries) == 1
         and 1 <= deployment.join_approvals <= len(organisations)

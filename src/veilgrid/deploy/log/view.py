@@ -244,9 +244,8 @@ class LogState(_Part, frozen=True):
         if isinstance(change, Remove) and needed > 1:
             return by_parties
         names = {entry.node: entry.organisation or entry.node for entry in charter.parties}
-        member = None if isinstance(change, Remove) else self.members.get(change.node)
-        # A new key can fetch the member's statements.
-        if member and getattr(change, "verify_key", "") != member.entry().verify_key:
+        # A new key can fetch a member's statements, and a member that is re-admitted is billed.
+        if change.node in self.members and not isinstance(change, Remove):
             needed = max(needed, min(corrupt_max(len(parties)) + 1, len(set(names.values()))))
         operator = charter.operator
         if needed == 1 or operator.organisation in names.values():
