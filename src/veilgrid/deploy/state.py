@@ -11,11 +11,12 @@ import logging
 import os
 import shutil
 import threading
+from bisect import bisect_left
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum, auto
 from fnmatch import fnmatchcase
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any, Final, Literal, Protocol, TypeVar
 
@@ -136,6 +137,9 @@ class Disk(Protocol):
     def modified_s(self, name: str) -> float:
         """Return the time of the last change of a file or folder, in seconds since 1970."""
 
+    def exists(self, name: str) -> bool:
+        """Return whether a file or folder exists."""
+
     def names(self, folder: str) -> list[str]:
         """Return the names in a folder, sorted; none if it does not exist."""
 
@@ -196,21 +200,9 @@ class StateStore:
 
     def keys(self, kind: StateKind) -> list[str]:
         """Return the keys of the existing files of a kind, sorted."""
-        folder, entry = _keyed_entry(kind)
-        prefix, _, suffix = entry.partition("{}")
-        keys = [
-            name.removeprefix(prefix).removesuffix(suffix)
-            for name in self._names(folder)
-            if fnmatchcase(name, f"{prefix}?*{suffix}")
-        ]
-        single_files = {other.pattern for other in KINDS}
-        return sorted(
-            key
-            for key in keys
-            if "." not in key
-            and kind.pattern.format(key) not in single_files
-            and self.exists(kind, key)
-        )
+        folder = _keyed_entry(kind)[0]
+        paths = _candidates(kind, tuple(self._names(folder)))
+        return self._call(folder, "read", lambda: [k for k, p in paths if self._disk.exists(p)])
 
     def delete(self, kind: StateKind, key: str = "") -> None:
         """Delete a file, if it exists."""
@@ -289,6 +281,9 @@ class _FolderDisk:
     def modified_s(self, name: str) -> float:
         return (self._folder / name).stat().st_mtime
 
+    def exists(self, name: str) -> bool:
+        return _unless_absent(self.modified_s, name) is not None
+
     def names(self, folder: str) -> list[str]:
         try:
             return sorted(path.name for path in (self._folder / folder).iterdir())
@@ -321,6 +316,7 @@ class MemoryDisk:
         self.files: dict[str, bytes] = {}
         self.is_full = self.is_unreadable = False
         self._clock, self._written_s, self._unflushed = clock, dict[str, float](), set[str]()
+        self._listed, self._sorted = list[str](), tuple[str, ...]()
 
     def cut_power(self) -> None:
         """Empty the files that were written without a flush, as a power cut can."""
@@ -347,13 +343,18 @@ class MemoryDisk:
             raise _os_error(errno.ENOENT)
         return max(self._written_s.get(path, 0.0) for path in paths)
 
+    def exists(self, name: str) -> bool:
+        """Return whether a file or folder exists."""
+        if self.is_unreadable:
+            raise _os_error(errno.EIO)
+        return name in self.files or bool(self._paths_at(name))
+
     def names(self, folder: str) -> list[str]:
         """Return the names in a folder, sorted."""
         if self.is_unreadable:
             raise _os_error(errno.EIO)
         prefix = f"{folder}/" if folder else ""
-        inside = (path.removeprefix(prefix) for path in self.files if path.startswith(prefix))
-        return sorted({path.partition("/")[0] for path in inside})
+        return list(_first_parts(self._below(prefix), len(prefix)))
 
     def rename(self, name: str, new_name: str) -> None:
         """Rename a file."""
@@ -365,10 +366,20 @@ class MemoryDisk:
         for path in self._paths_at(name):
             del self.files[path]
 
-    def _paths_at(self, name: str) -> list[str]:
-        if name in self.files:
-            return [name]
-        return [path for path in self.files if path.startswith(f"{name}/")]
+    def _paths_at(self, name: str) -> tuple[str, ...]:
+        return (name,) if name in self.files else self._below(f"{name}/")
+
+    def _below(self, prefix: str) -> tuple[str, ...]:
+        """Return the paths with a prefix. They are sorted again only if files have come or gone."""
+        if (listed := list(self.files)) != self._listed:
+            self._listed, self._sorted = listed, tuple(sorted(listed))
+        first, end = (bisect_left(self._sorted, prefix + last) for last in ("", "\U0010ffff"))
+        return self._sorted[first:end]
+
+
+@lru_cache(maxsize=64)
+def _first_parts(paths: tuple[str, ...], start: int) -> list[str]:
+    return sorted({path[start:].partition("/")[0] for path in paths})
 
 
 def _keyed_entry(kind: StateKind) -> tuple[str, str]:
@@ -376,6 +387,17 @@ def _keyed_entry(kind: StateKind) -> tuple[str, str]:
     before, _, after = kind.pattern.partition("{}")
     folder, _, prefix = before.rpartition("/")
     return folder, prefix + "{}" + after.partition("/")[0]
+
+
+@lru_cache(maxsize=64)
+def _candidates(kind: StateKind, names: tuple[str, ...]) -> list[tuple[str, str]]:
+    """Return the keys that the names in a kind's folder stand for, sorted, each with its path."""
+    prefix, _, suffix = _keyed_entry(kind)[1].partition("{}")
+    matches = (name for name in names if fnmatchcase(name, f"{prefix}?*{suffix}"))
+    keys = sorted(name.removeprefix(prefix).removesuffix(suffix) for name in matches)
+    paths = ((key, kind.pattern.format(key)) for key in keys if "." not in key)
+    single_files = {other.pattern for other in KINDS}
+    return [(key, path) for key, path in paths if path not in single_files]
 
 
 def _encode(kind: StateKind, value: Any) -> bytes:

@@ -12,9 +12,8 @@ from collections.abc import Iterable
 from datetime import date
 from typing import Final, NamedTuple
 
-from veilgrid.config import load
 from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
-from veilgrid.deploy.daily.store import load_record
+from veilgrid.deploy.daily.store import load_record, run_deployment
 from veilgrid.deploy.log.folder import settings_on
 from veilgrid.deploy.log.port import Log
 from veilgrid.deploy.log.records import is_run_by_operator
@@ -107,7 +106,7 @@ class Directory:
         try:
             if (daily_inputs := load_record(self.settings, run_id, DailyInputs)) is None:
                 return None
-            processes = load(daily_inputs.inputs.membership_text, DeploymentFile, run_id).process
+            processes = run_deployment(daily_inputs.inputs).process
         except (ConfigError, SetupError):
             return None  # The planning run reports invalid daily inputs.
         sites = tuple(p for p in processes if p.role == "site" and _KEY.fullmatch(p.verify_key))
