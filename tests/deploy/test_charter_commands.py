@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from tests.support.changing_community import ChangingCommunity, create_hosts
 from tests.support.community import Community, veilgrid
@@ -72,6 +73,11 @@ def test_a_second_organisation_confirms_each_household(community: ChangingCommun
         community.approve(unwanted, "coop")
     with pytest.raises(InputError, match="has been used"):
         community.join("dora", token)
+
+    stolen = community.join("thief", community.invite("home-3", "dora"))
+    community.invite("home-3", "dora")
+    with pytest.raises(InputError, match="is not the ID of a pending change"):
+        community.approve(stolen, "coop")
 
     removal = community.call("member", "remove", "dso", "cleo")
     assert community.approve(removal, "coop")["status"] == "pending"
@@ -208,6 +214,32 @@ def test_a_party_is_added_and_flexibility_is_offered(community: ChangingCommunit
     rules = community.state("anna").charters[-1].charter.deployment
     expected = FlexibilitySettings(sources=("town-party", "operator"), price_per_kwh=0.9)
     assert (rules.degree, rules.flexibility) == (2, expected)
+
+
+def test_approvers_see_that_the_operator_bears_the_name_of_a_new_party(
+    community: ChangingCommunity,
+) -> None:
+    first = community.state().charters[0].charter
+    operator = replace(first.operator, organisation="town")
+    entries = (operator, *(p for p in first.deployment.process if p != first.operator))
+    party = replace(first.parties[0], node="town-party", organisation="town")
+    old, new = (
+        Charter.of(replace(first.deployment, process=process), first.buses, first.files)
+        for process in (entries, (*entries, party))
+    )
+    assert "approvals count as those of town-party" in "\n".join(differences(old, new))
+
+
+def test_a_new_operator_takes_no_login_from_the_charter(community: ChangingCommunity) -> None:
+    old, town = community.state().charters[0].charter, community.home / "town"
+    source = b'source = "https://example.org"\ntoken_file = "keys/town-operator.seed"\n'
+    files = old.files | {"inputs.toml": b"[buy]\n" + source + b"[requests]\n" + source}
+    change = ChangeCharter(Charter.of(old.deployment, old.buses, files), digest(old))
+    community.approve({"id": Host.open(community.dso).propose(change).id}, "coop", "third")
+    veilgrid("join", town, "--role", "operator", "--base-port", 4010)
+    successor = community.call("charter", "replace", "coop", "operator", town / "town.request")
+    veilgrid("join", town, successor["bundle"])
+    assert "token_file" not in (town / "inputs.toml").read_text()
 
 
 def test_a_party_moves_without_notice(community: ChangingCommunity) -> None:

@@ -75,8 +75,8 @@ _SHARED_FILES: Final = (
 )
 _NAME: Final = r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}"
 _ALLOWED_PATHS: Final = re.compile(
-    rf"{'|'.join(_SHARED_FILES)}|nodes/{_NAME}\.toml|keys/{_NAME}(\.ca)?\.pem"
-    rf"|{SITES_FOLDER}/{_NAME}/{_NAME}|{_CHANGE_FILE}"
+    rf"{'|'.join(map(re.escape, (*_SHARED_FILES, _CHANGE_FILE)))}|nodes/{_NAME}\.toml"
+    rf"|keys/{_NAME}(\.ca)?\.pem|{SITES_FOLDER}/{_NAME}/{_NAME}"
 )
 
 
@@ -355,7 +355,7 @@ def _install_files(
         reject_losses(losses, where)
     # An invalid file must not be installed: the next bundle could not be compared with it.
     validate_deployment(offered, f"{DEPLOYMENT_FILE} in {where}")
-    _check_organisations(offered, where)
+    _check_listed_keys(folder, offered, nodes, where)
     for node in nodes:
         if not (folder / "nodes" / f"{node}.toml").exists():
             _check_node_file(node, files[f"nodes/{node}.toml"], where)
@@ -425,15 +425,14 @@ def privacy_losses(installed: DeploymentFile, offered: DeploymentFile) -> list[s
     return [description for description, applies in losses.items() if applies]
 
 
-def _check_organisations(deployment: DeploymentFile, where: str) -> None:
-    """Reject names of organisations with which the operator's host would count as two."""
-    requested = [entry for entry in deployment.process if entry.node.endswith("-party")]
-    false = [e for e in requested if e.organisation not in ("", e.node.removesuffix("-party"))]
-    names = {entry.organisation or entry.node for entry in requested}
-    false += [e for e in deployment.process if e.role == "operator" and e.organisation in names]
-    if false:
-        problem = f"says that {false[0].organisation!r} runs {false[0].node}"
-        raise SetupError(f"{where} {problem}, which would falsify approvals; nothing was installed")
+def _check_listed_keys(
+    folder: Path, offered: DeploymentFile, nodes: Sequence[str], where: str
+) -> None:
+    """Reject another key under an own name, which `key show` would confirm to other hosts."""
+    listed = {entry.node: entry.verify_key for entry in offered.process}
+    for node in nodes:
+        if listed.get(node) != load_signer(folder / "keys" / f"{node}.seed").verify_key.hex():
+            raise SetupError(f"{where} names another signing key for {node}; nothing was installed")
 
 
 def _check_node_file(node: str, content: bytes, where: str) -> None:

@@ -10,6 +10,7 @@ under secure multi-party computation (MPC).
 import contextlib
 import json
 import re
+import sys
 from pathlib import Path
 
 import click
@@ -199,7 +200,7 @@ def _install(folder: Path, bundle: Path, *, accepts_weaker_privacy: bool) -> lis
         return entries
     host, change = Host.open(folder), bundled_change(bundle)
     if outcome := approve_bundled(
-        host, change, str(bundle), accepts_weaker_privacy=accepts_weaker_privacy
+        host, change, str(bundle), _confirm, accepts_weaker_privacy=accepts_weaker_privacy
     ):
         undo = f"`veilgrid charter withdraw {folder} ID` takes that back while it is pending"
         click.echo(f"you have approved the bundle's change; {undo}", err=True)
@@ -208,6 +209,16 @@ def _install(folder: Path, bundle: Path, *, accepts_weaker_privacy: bool) -> lis
         advice = "rules and members come from the community's log (`veilgrid charter show DIR`)"
         click.echo(f"only the certificates were installed; {advice}", err=True)
     return entries
+
+
+def _confirm(lines: list[str]) -> bool:
+    """Let a person read a change first, since the last approval cannot be taken back."""
+    question = "\n  ".join(["this bundle changes the community's rules:", *lines])
+    return not _is_attended() or click.confirm(f"{question}\nApprove that?", err=True)
+
+
+def _is_attended() -> bool:
+    return all(stream and stream.isatty() for stream in (sys.stdin, sys.stderr))
 
 
 def _check_broker(

@@ -13,7 +13,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from veilgrid.config import load
 from veilgrid.deploy.daily.messages import toml_text
+from veilgrid.deploy.daily.sources import InputsFile, charter_inputs
 from veilgrid.deploy.deployment_file import METER_FILES_FOLDER, validate_deployment
 from veilgrid.deploy.enrolment import HOST_SEED_FILE, REQUEST_SUFFIX, read_request
 from veilgrid.deploy.folder_files import PORT_MAX, STATUS_PORT_OFFSET, node_text
@@ -227,8 +229,10 @@ def _write_files(
         if is_site:
             write_template(folder, node, public)
         if entry.role == "operator":
-            has_inputs = (folder / INPUTS_FILE).exists()
-            write_public_scenario(folder, public, "" if has_inputs else files[INPUTS_FILE].decode())
+            # A source with a `token_file` would send any file of this host to the sender's server.
+            inputs = load(files[INPUTS_FILE].decode(errors="replace"), InputsFile, INPUTS_FILE)
+            text = "" if (folder / INPUTS_FILE).exists() else charter_inputs(inputs).decode()
+            write_public_scenario(folder, public, text)
             make_folder(folder / METER_FILES_FOLDER, mode=PRIVATE_FOLDER)
         port = entry.port + STATUS_PORT_OFFSET if entry.port else status_port
         file = NodeFile(

@@ -186,8 +186,9 @@ def _differences_by_subject(old: Charter, new: Charter) -> Iterator[tuple[str, l
         lines += [
             f"added: {describe_process(entry)}" for entry in new_entries if entry not in old_entries
         ]
-        if new.operator != old.operator and (organisation := new.operator.organisation):
-            lines.append(f"warning: the operator's approvals count as those of {organisation}")
+        for node in sorted(_operators_parties(new) - _operators_parties(old)):
+            risk = "unless it runs that party, it can then give two approvals alone"
+            lines.append(f"warning: the operator's approvals count as those of {node}; {risk}")
         if any(entry not in old.parties for entry in new.parties):
             risk = "whoever runs two parties can read everything; ask the newcomer for its key"
             lines.append(f"warning: {risk}")
@@ -202,6 +203,12 @@ def _differences_by_subject(old: Charter, new: Charter) -> Iterator[tuple[str, l
         if old.files.get(name) != new.files.get(name):
             risks = [f"warning: {RISKS[name]}"] if name in RISKS else []
             yield name, [*_file_differences(name, old.files.get(name), new.files.get(name)), *risks]
+
+
+def _operators_parties(charter: Charter) -> set[str]:
+    """Return the parties for whose organisation the operator's approvals count."""
+    name = charter.operator.organisation
+    return {entry.node for entry in charter.parties if (entry.organisation or entry.node) == name}
 
 
 def _file_differences(name: str, old: bytes | None, new: bytes | None) -> list[str]:
@@ -261,7 +268,8 @@ def describe_change(state: LogState, change: Change) -> tuple[str, str, list[str
                 f"key: {fingerprint(change.verify_key)}",
             ]
             if change.node in state.members:
-                details.append("warning: this key gets the account of a former member")
+                risk = "this key gets the account of a former member; ask whether it returns"
+                details.append(f"warning: {risk}")
             return "join", f"{change.node} joins", details
         case ReplaceKey(node, key):
             risk = "warning: this key can read the member's statements; ask the member for its key"

@@ -1,15 +1,17 @@
 """Change the rules by editing files and installing bundles, as before there was a log [deploy 6].
 
 A party then approves a change by installing it. That holds only with one join approval, where the
-members trust the operator anyway, and never for a change that weakens privacy.
+members trust the operator anyway, and not for the losses of privacy that a program can recognise.
 """
 
-from collections.abc import Sequence
+import logging
+from collections.abc import Callable, Sequence
 from itertools import pairwise
 
 import msgspec
 from msgspec.structs import replace
 
+from veilgrid.billing.inputs.members import has_times_of_day
 from veilgrid.config import load
 from veilgrid.deploy.deployment_file import DeploymentFile, read_deployment, validate_deployment
 from veilgrid.deploy.enrolment import privacy_losses, reject_losses
@@ -24,11 +26,17 @@ from veilgrid.deploy.log.records import (
 )
 from veilgrid.deploy.log.view import LogState
 from veilgrid.deploy.members.charter import checked_change, with_edits
+from veilgrid.deploy.members.descriptions import differences, printable
 from veilgrid.deploy.members.edits import edited_items
 from veilgrid.deploy.members.host import Host, Outcome
 from veilgrid.deploy.members.rules import check_charter
+from veilgrid.deploy.service.billing.contracts import MEMBERS_FILE
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.pki import write_mounted
+from veilgrid.scenario.discovery import InputFile
+
+_PERIODS = ("day", "week", "month")
+_log = logging.getLogger("veilgrid.node")
 
 
 def edited_change(host: Host) -> ChangeCharter | None:
@@ -49,6 +57,8 @@ def propose_installed(host: Host) -> None:
     if change := edited_change(host):
         old = host.state().charters[-1].charter
         if is_key_rotation(old, change.charter) or not _losses(old, change.charter):
+            lines = printable("; ".join(differences(old, change.charter)))
+            _log.warning("starting with edited files approves this change: %s", lines)
             host.propose(change)
 
 
@@ -71,9 +81,14 @@ def check_rotation(host: Host, nodes: Sequence[str]) -> None:
 
 
 def approve_bundled(
-    host: Host, data: bytes, where: str, *, accepts_weaker_privacy: bool
+    host: Host,
+    data: bytes,
+    where: str,
+    confirm: Callable[[list[str]], bool],
+    *,
+    accepts_weaker_privacy: bool,
 ) -> Outcome | None:
-    """Approve the change in a bundle; return None if this host has nothing to approve.
+    """Approve the change in a bundle if ``confirm`` accepts its description; else return None.
 
     Raises
     ------
@@ -91,10 +106,14 @@ def approve_bundled(
         return None
     if isinstance(rejection := enact(state, change, ()), Rejection):
         raise SetupError(f"the change in {where} is not possible: {rejection}")
+    if change.start_day:  # No later change, not even a new operator, could start before that day.
+        raise SetupError(f"the change in {where} sets its own start; ask for a new bundle")
     check_charter(change.charter)
+    old = state.charters[-1].charter
     if not accepts_weaker_privacy:
-        reject_losses(_losses(state.charters[-1].charter, change.charter), where)
-    return host.propose(change)
+        reject_losses(_losses(old, change.charter), where)
+    is_confirmed = confirm([printable(line) for line in differences(old, change.charter)])
+    return host.propose(change) if is_confirmed else None
 
 
 def list_members(host: Host) -> None:
@@ -128,6 +147,16 @@ def _accepting_state(host: Host) -> LogState | None:
 
 
 def _losses(old: Charter, new: Charter) -> list[str]:
-    losses = privacy_losses(old.deployment, new.deployment)
-    losses += [] if old.parties == new.parties else ["the parties change"]
-    return losses if old.operator == new.operator else [*losses, "the operator changes"]
+    before, after, table = old.deployment, new.deployment, new.files.get(MEMBERS_FILE, b"")
+    losses = {
+        "the parties change": old.parties != new.parties,
+        "the operator changes": old.operator != new.operator,
+        "shorter billing periods let the operator probe your readings more often": (
+            _PERIODS.index(after.billing_period) < _PERIODS.index(before.billing_period)
+        ),
+        f"a row of {MEMBERS_FILE} with a time of day can reveal single readings": (
+            table != old.files.get(MEMBERS_FILE, b"")
+            and has_times_of_day(InputFile(MEMBERS_FILE, table))
+        ),
+    }
+    return [*privacy_losses(before, after), *(text for text, applies in losses.items() if applies)]

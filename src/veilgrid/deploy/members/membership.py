@@ -22,7 +22,7 @@ from veilgrid.deploy.enrolment import (
 )
 from veilgrid.deploy.folder_files import PORT_MAX, STATUS_PORT_OFFSET
 from veilgrid.deploy.log.folder import log_id
-from veilgrid.deploy.log.records import Join, Remove, ReplaceKey, digest
+from veilgrid.deploy.log.records import Join, Remove, ReplaceKey, Withdraw, digest
 from veilgrid.deploy.log.view import LogState, Membership
 from veilgrid.deploy.members.admission import make_admission
 from veilgrid.deploy.members.host import Host, Outcome
@@ -46,7 +46,7 @@ def invite_members(
     metering_point: str = "",
     power_kw: float = 0.0,
 ) -> list[MemberInvitation]:
-    """Approve new members in advance; an earlier invitation with the same name becomes invalid.
+    """Approve new members in advance; this cancels an earlier invitation and its pending join.
 
     Raises
     ------
@@ -213,6 +213,12 @@ def _issue(host: Host, state: LogState, name: str, terms: IssuedInvitation) -> M
     if operator.verify_key != host.main.me.verify_key:
         raise InputError([Finding(str(host.folder), f"cannot invite: {operator.node} does today")])
     earlier = load_issued(host.folder, name)
+    for key, proposal in host.expected_state().proposals.items():
+        # Whoever has used the earlier invitation may not be the one for whom it was meant.
+        if earlier and getattr(proposal.change, "verify_key", None) == earlier.used_by:
+            senders = [own for own in host.processes if own.node in proposal.approvers]
+            if senders:
+                host.execute(Withdraw(key), senders)
     port = earlier.status_port if earlier else _status_port(host.folder, state)
     issued = msgspec.structs.replace(terms, verify_key=signer.verify_key.hex(), status_port=port)
     save_issued(host.folder, name, issued)
