@@ -5,6 +5,7 @@ import re
 import shlex
 import shutil
 import time
+import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 from unittest.mock import patch
@@ -16,6 +17,7 @@ from tests.support.changing_community import ChangingCommunity, create_hosts
 from tests.support.community import veilgrid
 from veilgrid.deploy.enrolment import make_request, write_bundles
 from veilgrid.deploy.log.folder import log_id
+from veilgrid.deploy.log.records import ChangeCharter, Charter, digest
 from veilgrid.deploy.members.admission import decode_admission, install_admission
 from veilgrid.deploy.members.edited_rules import propose_installed
 from veilgrid.deploy.members.host import Host, provisional_state
@@ -234,11 +236,17 @@ def test_a_founding_party_sees_what_it_approves(installed: Path, tmp_path: Path)
     (coop / "deployment.toml").unlink()
     original = (dso / "deployment.toml").read_text()
 
-    def install(old: str, new: str) -> str:
-        (dso / "deployment.toml").write_text(original.replace(old, new))
-        return veilgrid("join", coop, write_bundles(dso)[1])
-
-    output = install("format = 1", "format = 1\nsignal_noise_kw = 0.0")
+    key = Host.open(installed / "coop").main.me.verify_key
+    with zipfile.ZipFile(dso / "bundles" / "coop.bundle") as genuine:
+        files = {name: genuine.read(name) for name in genuine.namelist()}
+    forged = original.replace(f'"{key}"', f'"{fresh_signer().verify_key.hex()}"  # {key}')
+    with zipfile.ZipFile(tmp_path / "forged", "w") as bundle:
+        for name, content in (files | {"deployment.toml": forged}).items():
+            bundle.writestr(name, content)
+    with pytest.raises(SetupError, match="names another signing key for coop-party"):
+        veilgrid("join", coop, tmp_path / "forged")
+    (dso / "deployment.toml").write_text(f"signal_noise_kw = 0.0\n{original}")
+    output = veilgrid("join", coop, write_bundles(dso)[1])
     assert "has set signal_noise_kw: 0.5 -> 0.0; a lower value" in output
     assert "each is real:\n  site anna-site for home-1 with the key" in output
 
@@ -271,6 +279,35 @@ def test_rules_still_change_by_an_edit_and_the_bundles(community: ChangingCommun
     assert latest_rules().process[-1].node == "party-2"
     added = read_settings(community.dso / "nodes" / "party-2.toml")
     assert log_id(added) == log_id(Host.open(community.home / "anna").main)
+
+
+def test_a_routine_bundle_approves_nothing_that_is_unread_or_exposes_readings(
+    community: ChangingCommunity,
+) -> None:
+    old, replace = community.state().charters[0].charter, msgspec.structs.replace
+
+    def install(rows: str = "", start_day: str = "", **rules: str) -> str:
+        files = {"members.csv": f"member,start,end\n{rows}\n".encode()} if rows else {}
+        charter = Charter.of(replace(old.deployment, **rules), old.buses, old.files | files)
+        change = msgspec.msgpack.encode(ChangeCharter(charter, digest(old), start_day))
+        return veilgrid("join", community.home / "coop", write_bundles(community.dso, change)[1])
+
+    for arguments, message in (
+        ({"rows": "home-1,2026-11-02 18:00,2026-11-02 18:15"}, "can reveal single readings"),
+        ({"rows": "home-1,2026-11-02T00:00+01:15,"}, "can reveal single readings"),
+        ({"billing_period": "day"}, "shorter billing periods"),
+        ({"network_fee": "2 ct/kWh", "start_day": "2027-11-01"}, "sets its own start"),
+    ):
+        with pytest.raises(SetupError, match=message):
+            install(**arguments)
+    with (
+        patch("veilgrid.cli.deploy.join._is_attended", return_value=True),
+        patch("click.confirm", return_value=False) as confirm,
+    ):
+        assert "only the certificates" in install(network_fee="9 ct/kWh")
+    assert '"3 ct/kWh" -> "9 ct/kWh"' in confirm.call_args.args[0]
+    assert not community.state().proposals
+    assert "you have approved" in install("home-1,2026-11-02,2026-12-31")
 
 
 def test_the_same_edit_on_three_parties_changes_a_rule_at_their_start(
@@ -338,7 +375,7 @@ def test_a_member_leaves_and_returns_to_its_account(community: ChangingCommunity
     assert community.members() == set()
     assert "join home-1 " in veilgrid("member", "invite", community.dso, "home-1")
 
-    # A new key for the old account needs a second organisation, as a restored one does.
+    # A new key for the old account needs a second organisation too.
     joined = community.join("anna-new", community.invite("home-1", "anna"))
     assert (joined["status"], joined["approvals_missing"]) == ("pending", 1)
 
