@@ -13,6 +13,7 @@ one member changes a reading after its bill, and everybody gets the correction a
 import contextlib
 import json
 import resource
+import socket
 import subprocess
 import sys
 import tempfile
@@ -131,6 +132,7 @@ class Street:
         self.setpoints: dict[str, dict] = {}
         self.counted = [COUNTED] * (len(programme.signal_hours) == 24)
         self.has_operator = True
+        self.vacated = contextlib.ExitStack()
         (folder / "prices").mkdir()
         handler = partial(_QuietFiles, directory=folder / "prices")
         self.price_server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
@@ -282,6 +284,7 @@ class Street:
                 yield
             finally:
                 self.kill(*self.processes)
+                self.vacated.close()
                 self.client.disconnect()
                 self.client.loop_stop()
                 self.price_server.shutdown()
@@ -513,6 +516,13 @@ class Street:
         """End the operator's processes, and move its folder to where nothing looks for it."""
         assert not self.health("operator")["service_failures"], self.health("operator")
         self.kill(*OPERATORS_NODES)
+        for node in OPERATORS_NODES[:2]:  # The others keep dialling, so no other test may get them.
+            holder = self.vacated.enter_context(socket.socket())
+            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            with contextlib.suppress(OSError):
+                holder.bind(
+                    ("127.0.0.1", read_settings(self.dso / "nodes" / f"{node}.toml").me.port)
+                )
         (self.folder / "lost").mkdir()
         self.dso.rename(self.folder / "lost" / "dso")
         self.has_operator = False
