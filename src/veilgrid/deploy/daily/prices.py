@@ -69,7 +69,7 @@ def day_terms(state: LogState, day: str) -> DayTerms:
     return _day_terms(tuple(charter.files.items()), charter.settings, day)
 
 
-@lru_cache(maxsize=16)
+@lru_cache(maxsize=256)
 def _day_terms(files: tuple[tuple[str, bytes], ...], settings: bytes, day: str) -> DayTerms:
     typical, sources = _read_charter_files(files)
     deployment = Charter(settings, ()).deployment
