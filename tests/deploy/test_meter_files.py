@@ -12,6 +12,7 @@ from dataclasses import replace as replace_field
 from datetime import date, timedelta
 
 import httpx
+import msgspec
 import numpy as np
 import pandas as pd
 import pytest
@@ -25,6 +26,7 @@ from veilgrid.cli import cli as veilgrid_cli
 from veilgrid.cli.deploy.member import member as member_commands
 from veilgrid.deploy.daily.calendar import move_to_horizon
 from veilgrid.deploy.log.records import Join, Leave
+from veilgrid.deploy.members.rules import check_charter
 from veilgrid.deploy.service.billing import bill_operator, hosted_history, supplied
 from veilgrid.deploy.service.billing.bills import Note
 from veilgrid.deploy.service.billing.hosted_history import hosted_net_demand
@@ -342,6 +344,19 @@ def test_the_contracts_come_from_the_charter_and_not_from_a_later_file(street):
     assert list(job(later).accounts) == ["home-5", *ALL[:3]]
     with pytest.raises(InputError, match="would bill the meter home-2 twice"):
         job("member,meter\nhome-1,home-2\n")
+
+
+def test_no_charter_is_approved_that_would_give_a_meter_twice_in_a_later_period(template):
+    def check(rows):
+        charter = template.log.state.charters[0].charter
+        files = charter.files | {"members.csv": f"member,meter,start,end\n{rows}".encode()}
+        check_charter(msgspec.structs.replace(charter, files=files))
+
+    check("home-1,AT1,,2031-05-31\nhome-2,AT1,2031-06-01,\nhome-3,home-1,,\n")
+    with pytest.raises(InputError, match="row 3: repeats at1 on days that row 2 covers"):
+        check("home-1,AT1,,2031-06-01\nhome-2,at1,2031-06-01,\n")
+    with pytest.raises(InputError, match="gives home-1 the meter of the bus home-2"):
+        check("home-1,Home 2,,\n")
 
 
 def test_a_contract_that_has_ended_stops_no_bill_of_the_others(street):

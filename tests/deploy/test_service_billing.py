@@ -100,6 +100,7 @@ def run_week(street, net_kwh):
 def week(tmp_path_factory):
     """Bill a week with an estimate; then the substation's readings, cara's and a price arrive."""
     rules = {"sharing_key": "static", "billing_period": "week", "billing_wait_hours": 2, **RULES}
+    rules["member_power_max_kw"] = 1000  # Large readings have enough digits to be searched for.
     street = BillingService.create(tmp_path_factory.mktemp("week"), list(BUSES), **rules)
     net_kwh = np.random.default_rng(3).uniform(100, 240, (5, 97)).round(6)
     net_kwh[1] *= -2

@@ -24,6 +24,8 @@ from tests.support.billing_service import (
 )
 from veilgrid.billing.terms import Member
 from veilgrid.billing.totals import MeterSeries
+from veilgrid.deploy.daily.messages import Reading
+from veilgrid.deploy.daily.prices import price_topic
 from veilgrid.deploy.log.records import Close, Leave, Rejection, ReplaceKey, Report, Submit
 from veilgrid.deploy.service.billing import bill_site, site_readings
 from veilgrid.deploy.service.billing.bill_client import Draft
@@ -41,7 +43,13 @@ from veilgrid.deploy.service.billing.bill_messages import (
 )
 from veilgrid.deploy.service.billing.bills import Note
 from veilgrid.deploy.service.billing.periods import make_bill_job, recent_periods
-from veilgrid.deploy.service.billing.slots import bill_topic, is_group_large_enough, terms_topic
+from veilgrid.deploy.service.billing.slots import (
+    OFFLINE_WAIT_S,
+    SlotState,
+    bill_topic,
+    is_group_large_enough,
+    terms_topic,
+)
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.messages import Message
 from veilgrid.deploy.settings import Settings
@@ -211,9 +219,97 @@ def test_a_correction_deducts_a_statement_that_has_been_deleted(street):
     assert_statements(street, *revisions)
 
 
-def test_one_member_cannot_declare_a_period_billed_before_the_log(street):
+def test_a_correction_is_not_written_without_the_amount_that_it_deducts(street, monkeypatch):
+    monkeypatch.setattr(SlotState, "revision", 1)  # As for a period from before the log.
     street.start(*street.nodes())
     street.run_slot(DAY, 0)
+    assert street.slots(DAY)[0].is_billed
+    assert not any(street.bills(DAY, host) for host in (*NAMES, "dso"))
+    assert "is not written" in street.status("anna-site").warnings[f"correction_{DAY}"]
+
+
+def test_a_correction_waits_for_a_member_that_is_offline_and_for_the_bill_before(street):
+    def lose_first_bill(_, send):
+        is_first = isinstance(send.message, BillDelivery) and send.message.bill.slot == FIRST
+        return None if is_first and send.to == "ben-site" else send
+
+    street.tamper = lose_first_bill
+    street.start(*street.nodes("anna-site"))
+    street.run_slot(DAY, 0)
+    street.run_slot(DAY, 1)
+    street.now_s += 86_400
+    street.run(30)
+    assert not street.slots(DAY)[1].is_closed
+    assert not street.status("operator").failures
+    street.start("anna-site")
+    street.run(30)
+    street.now_s += 2 * SLOT_S
+    street.run(30)
+    (statement,) = street.bills(DAY, "anna")[1].statements
+    assert (statement.missing, statement.totals.drawn) == ("", round(1e6 * NET_KWH["anna"].sum()))
+    assert "is not written" in street.status("ben-site").warnings[f"correction_{DAY}"]
+    street.tamper = lambda _, send: send
+    street.run(30)
+    assert (len(street.bills(DAY, "ben")), street.status("ben-site").warnings) == (2, {})
+
+    street.stop("operator")  # It may have meter files, but it delays a slot for two days at most.
+    street.run_slot(DAY, 2)
+    assert not street.slots(DAY)[2].is_closed
+    street.now_s = street.period(DAY).due_s(2) + OFFLINE_WAIT_S
+    street.run(1)
+    assert street.slots(DAY)[2].is_done
+
+
+def test_a_process_that_was_cut_off_for_months_gets_its_statement_without_a_restart(street):
+    street.start(*street.nodes())
+    street.run(1)
+    anna = street.machines.pop("anna-site")
+    street.run_slot(DAY, 0)
+    street.set_clock(DAY + timedelta(150), 12)
+    street.stop(*street.nodes("anna-site", *PARTIES))
+    street.machines["anna-site"] = anna
+    street.run(1)
+    assert len(street.bills(DAY, "anna")) == 1
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_an_absurd_price_is_not_billed_and_stops_no_bill(street, is_late):
+    """A price of 1e6 per kWh would overflow. The largest that is billed does not."""
+    street.set_rules(community_price="dynamic", member_power_max_kw=1000)
+    street.found(DAY)
+    estimate = street.job(DAY)
+    values = (1e9, 1e5, *(1e3 * buying_prices(DAY)[2:]).tolist())
+    report = Report(price_topic(str(DAY), "buy"), msgspec.msgpack.encode(Reading(values=values)))
+    for party in PARTIES[:2]:
+        assert street.log.execute(party, report) is None
+    expected = [estimate.terms.buy[0], 100, *buying_prices(DAY)[2:]]
+    if is_late:
+        directory = Directory(street.settings(PARTIES[0]), street.log.port(PARTIES[0]))
+        job = make_bill_job(street.log.state, directory, street.period(DAY), estimate)
+        assert (job.terms.buy, job.estimated_days) == (pytest.approx(expected), (str(DAY),))
+        return
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
+    (bill,) = street.bills(DAY, "anna")
+    assert bill.terms.buy == pytest.approx(expected)
+    assert "has 1 buy price(s) beyond 100 per kWh" in str(bill.remarks[0])
+
+
+def test_a_credit_does_not_first_appear_in_a_correction(street, monkeypatch):
+    """It would add a number to each input, and so invalidate those that stay in force."""
+    first, credit = street.job(DAY), {"flexibility_price": 0.5, "flexibility_kwh_max": 30.0}
+    name = f"{make_bill_job.__module__}.with_credit"
+    monkeypatch.setattr(name, lambda terms, _: replace(terms, **credit))
+    directory = Directory(street.settings(PARTIES[0]), street.log.port(PARTIES[0]))
+    assert street.job(DAY).terms.flexibility_price == 0.5
+    assert make_bill_job(street.log.state, directory, street.period(DAY), first) == first
+
+
+def test_one_member_cannot_declare_a_period_billed_before_the_log(street):
+    street.tamper = lambda _, send: None if isinstance(send.message, BillRound) else send
+    street.start(*street.nodes())
+    street.now_s = street.period(DAY).due_s(0)
+    street.run(30)  # Only the inputs are needed, so nothing is computed.
     slot = replace_field(street.slots(DAY)[0], may_predate_log=True)
 
     def revision(*nodes):

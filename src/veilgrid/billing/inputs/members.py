@@ -5,7 +5,8 @@ meters, or if its conditions change.
 """
 
 import math
-from collections.abc import Mapping, Sequence
+import sys
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, date, datetime, time, timedelta
 from itertools import pairwise
@@ -142,6 +143,39 @@ def read_contracts(
     raise_errors(diagnostics)
     meters = tuple(dict.fromkeys(entry.assignment.meter for entry in entries))
     return Contracts(tuple(members), total, meters, roles, absent, "share" in table.header, whole)
+
+
+def check_meters_on_all_days(file: InputFile, horizon: Horizon, buses: Collection[str]) -> None:
+    """Reject a table that would give a meter to two members in any period, however far ahead.
+
+    ``buses`` are those that are billed for the meter of their own name unless they have a row.
+
+    Raises
+    ------
+    InputError
+        With all such rows.
+    """
+    diagnostics, entries = Diagnostics(), []
+    table = _member_table(file, ("member",), ("share", "start", "end"), diagnostics)
+    column = find_columns(table, _CONTRACT_NAMES, diagnostics).get("meter", "")
+    members = {row.cells["member"] for row in table.rows}
+    unlisted = {fold_name(bus): bus for bus in buses if bus not in members}
+    for row in table.rows:
+        member = row.cells["member"]
+        meter = fold_name(row.cells.get(column, "") or member)
+        first = _boundary(table, row, "start", horizon, diagnostics, default=-sys.maxsize)
+        end = _boundary(table, row, "end", horizon, diagnostics, default=sys.maxsize)
+        entries += [_Entry(row.line, member, Assignment(meter, first, end, 0), None)] * (
+            first < end
+        )
+        if meter in unlisted and meter != fold_name(member):
+            diagnostics.add_error(
+                table.cell_location(row.line, column),
+                f"gives {member} the meter of the bus {unlisted[meter]}, which has no row",
+                "name the meter by its metering point, or add a row for that bus",
+            )
+    _check_overlaps(entries, file.name, diagnostics)
+    raise_errors(diagnostics)
 
 
 def listed_names(file: InputFile) -> list[str]:

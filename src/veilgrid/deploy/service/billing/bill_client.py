@@ -49,6 +49,8 @@ from veilgrid.signature import derive_decryption_key, derive_encryption_key, ver
 
 _RARELY: Final = 15
 """What is unlikely to have changed is tried again after this many times ``patience_s``."""
+_INDEX_PERIOD_S: Final = 7 * 86_400
+"""The index is asked for this often, as the log forgets a result while a process is cut off."""
 _log = logging.getLogger("veilgrid.node")
 
 
@@ -85,6 +87,7 @@ class BillingClient(BillingService):
         self._collected: set[BillSlot] | None = None
         self._receipts: dict[BillSlot, dict[str, bytes]] = {}
         self._indexes: dict[NodeId, set[BillSlot]] = {}
+        self._index_period = 0.0
         self._deliveries: dict[BillSlot, dict[NodeId, BillDelivery]] = {}
         self._refetched: set[BillSlot] = set()
         self._tried_s: dict[object, float] = {}
@@ -116,6 +119,8 @@ class BillingClient(BillingService):
                     self.problems.pop(state.slot.label, None)
             elif self.me not in state.submitters:
                 effects += self._submit(state)
+        if self._index_period != (period_number := now_s // _INDEX_PERIOD_S):
+            self._index_period, self._indexes = period_number, {}
         listed = Counter(slot for slots in self._indexes.values() for slot in slots)
         wanted = {state.slot for state in states if state.is_billed}
         wanted |= {slot for slot in listed if listed[slot] > self.directory.degree}
@@ -271,22 +276,22 @@ class BillingClient(BillingService):
         try:
             closed = self.archive.revisions(terms)
             if previous and not collected.follows(closed) and slot not in self._refetched:
-                self._refetched.add(
-                    slot
-                )  # The previous one may have been deleted from the archive.
+                # The previous one may have been deleted from the archive.
+                self._refetched.add(slot)
                 self.collected.discard(previous)
-            if previous and previous not in self.collected:
+            unwritten = (
+                f"the correction of {terms.period()} is not written, because the bill that it "
+                "corrects is not on this host; the operator has a copy of both"
+            )
+            is_waiting = previous is not None and previous not in self.collected
+            is_writable = not is_waiting and collected.can_deduct(closed)
+            self.status.set_warning(f"correction_{slot.label}", "" if is_writable else unwritten)
+            if previous and is_waiting:
                 self._deliveries.setdefault(previous, {})
                 self.wake_at(self.context.clock() + self.patience_s)
                 return False
-            if collected.can_deduct(closed):
+            if is_writable:
                 self._store(collected, closed)
-            else:
-                self.status.set_warning(
-                    f"statement_{slot.label}",
-                    f"the correction of {terms.period()} is not written, because the bill that it "
-                    "corrects is not on this host; the operator has a copy of both",
-                )
             self.context.state.save(BILLS_COLLECTED, sorted({*self.collected, slot}))
         except (VeilgridError, OSError) as error:
             self.problems[slot.label] = f"the bill from {slot.label} cannot be stored: {error}"

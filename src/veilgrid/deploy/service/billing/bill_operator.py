@@ -155,9 +155,10 @@ class OperatorBilling(BillingClient):
             return "failed", problem
         last, due_s = states[-1] if states else None, period.due_s(len(states))
         if last is not None and not last.is_closed:
-            if last.billed or not (absent := last.absent_nodes()):
+            if not (absent := last.absent_nodes()):
                 return "running", ""
             when = "shortly" if last.may_close else "once three members have submitted theirs"
+            when = "within two days" if last.slot.index else when
             is_stuck = self.context.clock() > period.due_s(0) + self.window_s and not last.may_close
             return (
                 "failed" if is_stuck else "waiting",

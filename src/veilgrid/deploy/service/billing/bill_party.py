@@ -34,6 +34,7 @@ from veilgrid.deploy.service.billing.bill_messages import (
 from veilgrid.deploy.service.billing.periods import Period, make_bill_job
 from veilgrid.deploy.service.billing.slots import (
     NO_RESULT,
+    OFFLINE_WAIT_S,
     RECEIPT_DOMAIN,
     SAME_TERMS,
     BillingService,
@@ -86,6 +87,7 @@ class PartyBilling(BillingService):
         self._attempts: dict[BillSlot, dict[int, Party]] = {}
         self._early: dict[NodeId, deque[BillRound]] = {}
         self._opened_s: dict[BillSlot, float] = {}
+        self._offline_s: dict[BillSlot, dict[str, float]] = {}
         self._settled: set[BillSlot] = set()
         self._recipients: dict[BillSlot, set[str]] | None = None
         self._last_held: _HeldBill | None = None
@@ -106,7 +108,7 @@ class PartyBilling(BillingService):
                 if not states or states[-1].is_done:
                     self._open_slot(period, states, now_s)
                 elif not states[-1].is_closed:
-                    self._close_slot(states[-1], now_s)
+                    self._close_slot(period, states[-1], now_s)
                 else:
                     running.add(states[-1].slot)
                     effects += self._compute(states[-1], now_s)
@@ -159,13 +161,20 @@ class PartyBilling(BillingService):
         if log.state.topic(topic).reports.get(self.me) != hashlib.sha256(value).digest():
             log.submit(Report(topic, value))
 
-    def _close_slot(self, state: SlotState, now_s: float) -> None:
+    def _close_slot(self, period: Period, state: SlotState, now_s: float) -> None:
         log, topic = self.context.log, bill_topic(state.slot)
         if not state.may_close:
             return
         opened_s = self._opened_s[state.slot] = min(self._opened_s.get(state.slot, now_s), now_s)
-        if now_s < opened_s + self.window_s and not state.is_complete:
-            self.wake_at(opened_s + self.window_s)
+        end_s = opened_s + self.window_s
+        awaited, offline_s = state.awaited_nodes(), self._offline_s.setdefault(state.slot, {})
+        offline_s |= dict.fromkeys(awaited.difference(self.context.connected()), now_s)
+        for node in awaited & offline_s.keys():
+            # A process that returns just before the next look still gets a whole window.
+            latest_s = period.due_s(state.slot.index) + OFFLINE_WAIT_S
+            end_s = max(end_s, min(offline_s[node] + 2 * self.window_s, latest_s))
+        if now_s < end_s and not state.is_complete:
+            self.wake_at(min(end_s, now_s + self.window_s))
         elif self.me not in log.state.topic(topic).closers:
             log.submit(Close(topic))
 
@@ -360,6 +369,7 @@ class PartyBilling(BillingService):
                 self.context.state.delete(BILL_ATTEMPTS, key)
         self._settled.add(slot)
         self._opened_s.pop(slot, None)
+        self._offline_s.pop(slot, None)
 
     def _index(self) -> dict[BillSlot, set[str]]:
         """Return the site processes of each stored result."""

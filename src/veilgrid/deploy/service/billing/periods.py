@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, Member
 from veilgrid.deploy.daily.billing_rules import billing_rules
 from veilgrid.deploy.daily.calendar import horizon_on, source_intervals
-from veilgrid.deploy.daily.prices import PRICES, day_terms, prices_of
+from veilgrid.deploy.daily.prices import PRICES, Series, day_terms, prices_of
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.log.records import Charter
 from veilgrid.deploy.log.view import LogState, add_days
@@ -47,6 +47,8 @@ _CORRECTION_DAYS: Final = {"month": (30, 90), "week": (14, 60), "day": (7, 45)}
 """The days after a period's end on which it can be corrected."""
 _MANUAL_BILLING_ADVICE: Final = "bill it with `veilgrid bill`"
 _ESTIMATED: Final = "has estimated prices"
+_PRICE_FACTOR_MAX: Final = 100
+"""A billed price is at most this multiple of the typical day's highest, or of 1 per kWh."""
 
 
 class Period(NamedTuple):
@@ -257,7 +259,7 @@ def _prices_of(log: LogState, directory: Directory, day: date) -> _Prices:
     if str(day) >= log.founded_day:
         prices = _logged_prices(log, day)
         if (
-            not prices.problem
+            prices.problem != _ESTIMATED
             or day not in directory.days
             or str(day) > add_days(log.founded_day, 1)
         ):
@@ -276,9 +278,31 @@ def _prices_of(log: LogState, directory: Directory, day: date) -> _Prices:
 
 
 def _logged_prices(log: LogState, day: date) -> _Prices:
-    series = [prices_of(log, PlanningRun(0.0, str(day)), quantity) for quantity in PRICES]
-    problem = _ESTIMATED * any(own.estimated for own in series)
+    series = _plausible_prices(log, str(day))
+    problem = "; ".join(dict.fromkeys(warning for own in series for warning in own.warnings))
     return _Prices(day_terms(log, str(day)).horizon, np.array([s.values for s in series]), problem)
+
+
+def _plausible_prices(log: LogState, day: str) -> list[Series]:
+    """Return a day's buying and selling prices, with typical ones in place of absurd ones.
+
+    The log's prices cannot be changed, and an absurd one would overflow every attempt at the bill.
+    """
+    terms, series = day_terms(log, day), []
+    intervals = source_intervals(terms.typical.horizon, terms.horizon)
+    typical = np.array([terms.typical.buy, terms.typical.sell])[:, intervals]
+    limit = _PRICE_FACTOR_MAX * max(np.abs(typical).max(), 1e3)
+    for quantity, fallback in zip(PRICES, typical, strict=True):
+        values, estimated, _ = prices_of(log, PlanningRun(0.0, day), quantity)
+        absurd = np.flatnonzero(is_absurd := np.abs(values) > limit).tolist()
+        warning = (
+            f"has {len(absurd)} {quantity} price(s) beyond {limit / 1e3:g} per kWh, "
+            "for which those of the typical day are billed"
+        )
+        values = np.where(is_absurd, fallback, values)
+        warnings = (_ESTIMATED,) * bool(estimated) + (warning,) * bool(absurd)
+        series.append(Series(values, (*estimated, *absurd), warnings))
+    return series
 
 
 def _with_final_prices(log: LogState, job: BillJob) -> BillJob:
@@ -286,7 +310,7 @@ def _with_final_prices(log: LogState, job: BillJob) -> BillJob:
     buy, sell, final = list(job.terms.buy), list(job.terms.sell), []
     for day in job.estimated_days:
         start = interval_at(job.terms.horizon, day_terms(log, day).horizon)
-        series = [prices_of(log, PlanningRun(0.0, day), quantity) for quantity in PRICES]
+        series = _plausible_prices(log, day)
         known = _per_kwh(np.array([own.values for own in series]))
         for prices, values, own in zip((buy, sell), known, series, strict=True):
             for interval in set(range(len(values))).difference(own.estimated):

@@ -43,6 +43,8 @@ NO_RESULT: Final = b""
 """The parties' vote if too few inputs are valid."""
 SAME_TERMS: Final = b""
 """The parties' vote if a slot has the terms of the one before."""
+OFFLINE_WAIT_S: Final = 2 * 86_400
+"""A correction stays open for at most this long while one of its `awaited_nodes` is offline."""
 _WINDOW_PATIENCES: Final = 60
 """A slot that may close takes inputs for this many times ``patience_s``."""
 
@@ -223,6 +225,11 @@ class SlotState:
         if self.result is None and self.lost and self.is_changed:
             return f"the correction lacks the billed readings of {format_names(self.lost)}"
         return ""
+
+    def awaited_nodes(self) -> set[str]:
+        """Return the processes for which a correction waits if they are offline."""
+        nodes = {self.job.operator, *self.absent_nodes()} if self.slot.index else set()
+        return nodes - self.submitters
 
     def absent_nodes(self) -> list[str]:
         """Return the site processes of the members without readings."""
