@@ -1,11 +1,11 @@
 """Parse, validate and compare a community's rules, which are the keys of ``deployment.toml``."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, TypeVar, get_args, get_origin
 
 import msgspec
 
-from veilgrid.billing.inputs.members import read_contracts, read_shares
+from veilgrid.billing.inputs.members import check_meters_on_all_days, read_contracts, read_shares
 from veilgrid.config import load
 from veilgrid.deploy.daily.billing_rules import billing_rules
 from veilgrid.deploy.daily.sources import InputsFile
@@ -74,14 +74,19 @@ def check_charter(charter: Charter) -> None:
     PublicParametersFile.decode(
         charter.files.get(PUBLIC_PARAMETERS_FILE, b""), PUBLIC_PARAMETERS_FILE
     )
-    check_rules(charter.deployment, charter.files, public.horizon)
+    check_rules(charter.deployment, charter.files, public.horizon, charter.buses)
     load(charter.files.get(INPUTS_FILE, b"").decode(errors="replace"), InputsFile, INPUTS_FILE)
     customers = {str(bus.name) for bus in public.network.buses if bus.kind == "customer"}
     if unknown := [bus for bus in charter.deployment.hosted_members if bus not in customers]:
         raise InputError(Finding(f"hosted member {bus}", "is no customer's bus") for bus in unknown)
 
 
-def check_rules(deployment: DeploymentFile, tables: Mapping[str, bytes], horizon: Horizon) -> None:
+def check_rules(
+    deployment: DeploymentFile,
+    tables: Mapping[str, bytes],
+    horizon: Horizon,
+    buses: Collection[str] = (),
+) -> None:
     """Reject rules or tables of contracts, by file name, with which no bill could be computed."""
     validate_deployment(deployment, "the rules")
     parties = [entry for entry in deployment.process if entry.role == "party"]
@@ -96,5 +101,6 @@ def check_rules(deployment: DeploymentFile, tables: Mapping[str, bytes], horizon
     if content := tables.get(MEMBERS_FILE):
         file = InputFile(MEMBERS_FILE, content)
         read_contracts(file, horizon, rules["key"], diagnostics, rules["currency"])
+        check_meters_on_all_days(file, horizon, buses)
     if content := tables.get(SHARES_FILE):
         read_shares(InputFile(SHARES_FILE, content), diagnostics)
