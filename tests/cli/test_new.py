@@ -7,6 +7,7 @@ import pytest
 
 from tests.support.command import call, parsed
 from veilgrid.errors import ScenarioError
+from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.scenario.templates import TEMPLATES
 
@@ -51,6 +52,16 @@ def test_it_is_planned_at_once_and_planning_together_pays(
     assert (code, output["status"], printed.count("warning")) == (0, "converged", 0)
     assert output["ac_check"]["passed"]
     assert output["cost"] < output["cost_alone"]
+
+
+@pytest.mark.parametrize("kind", list(TEMPLATES))
+def test_an_empty_one_has_quarter_hours_and_no_example_data(
+    kind: str, tmp_path: Path, capsys
+) -> None:
+    assert call(capsys, "new", kind, tmp_path / "ours", "--empty", "--day", "2026-05-04")[0] == 0
+    scenario = open_scenario(tmp_path / "ours")
+    assert (scenario.devices, scenario.horizon.interval_count) == ((), 96)
+    assert not scenario.load_p_mw.any()
 
 
 def test_every_table_says_what_it_holds(street: Path) -> None:

@@ -170,13 +170,14 @@ def test_history_feeds_the_forecast_but_no_bill_and_replaces_no_reading(member, 
     del ha.statistics["sensor.in"][100:103]
     ha.statistics["sensor.in"][100]["change"] = 1.6  # The hour after a gap holds all its energy.
     ha.statistics["sensor.out"][200]["change"] = 98_000.0
-    result, settings = set_up(member, ha, battery_kwh=10.0), settings_of(member)
+    result, settings = set_up(member, ha, battery_kwh=10.0, battery_wear=0.03), settings_of(member)
     assert result.history_hours == 331
     assert "lacks 5 of 336 hours" in str(result.warnings)
     assert result.connection.devices[""].sensors.keys() == {"grid_kw", "import_kwh", "export_kwh"}
     assert ("pick battery.soc=SENSOR" in str(result.warnings)) == (sources is OLD_FORM)
 
     scenario = open_scenario(bid(settings, DAY).data_folder)
+    assert [d.cost_linear for d in scenario.devices if d.name == "battery"] == [pytest.approx(30)]
     row = [bus.name for bus in scenario.network.buses].index("home-2")
     assert scenario.load_p_mw[row] == pytest.approx(0.69e-3)
     horizon = horizon_on(scenario.horizon, "2026-06-01", ZONE)

@@ -41,6 +41,11 @@ _DEFAULT_PRICES = {"buy": "30 ct/kWh", "sell": "8 ct/kWh"}
     "--time-zone", default=_DEFAULT_ZONE, show_default=True, help="Time zone of the scenario."
 )
 @click.option(
+    "--empty",
+    is_flag=True,
+    help="Leave out the example's devices and loads, and use quarter hours, to found a community.",
+)
+@click.option(
     "--meters",
     multiple=True,
     type=click.Path(exists=True, path_type=Path),
@@ -73,6 +78,7 @@ def new(
     folder: Path,
     day: str | None,
     time_zone: str,
+    empty: bool,
     seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
     **community: Any,
@@ -89,6 +95,8 @@ def new(
     if kind == _COMMUNITY:
         if day is not None:
             raise InputError([Finding("--day", "does not apply: the meter files give the days")])
+        if empty:
+            raise InputError([Finding("--empty", "does not apply: the meter files give the loads")])
         _new_community(folder, time_zone, as_json=as_json, **community)
         return
     if given := [f"--{option}" for option, value in community.items() if value]:
@@ -96,7 +104,7 @@ def new(
         raise InputError([Finding(", ".join(given), f"does not apply to a {kind}", advice)])
     name = folder.absolute().name
     texts = render_template(
-        TEMPLATES[kind],
+        TEMPLATES[kind].emptied() if empty else TEMPLATES[kind],
         name=json.dumps(name, ensure_ascii=False)[1:-1],
         folder=str(folder),
         day=planned_day.isoformat(),
@@ -111,7 +119,8 @@ def new(
         )
         return
     click.echo(f"{target}: a {kind} with {len(TEMPLATES[kind].load_kw)} customers on {planned_day}")
-    click.echo(f"next: veilgrid run {folder}; {folder}/README.md explains the files")
+    command = f"init DIR --scenario {folder}" if empty else f"run {folder}"
+    click.echo(f"next: veilgrid {command}; {folder}/README.md explains the files")
 
 
 def _new_community(

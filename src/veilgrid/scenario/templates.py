@@ -1,7 +1,7 @@
 """Templates for ``veilgrid new``: small scenarios in kW and local times, to be edited by hand."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from veilgrid.tables.reader import csv_text
@@ -134,6 +134,19 @@ class Template:
     load_kw: Mapping[str, Sequence[float]] = field(repr=False)
     available_kw: Mapping[str, Sequence[float]] = field(repr=False)
     heat_kw: Mapping[str, Sequence[float]] = field(repr=False)
+    interval_minutes: int = 60
+
+    def emptied(self) -> "Template":
+        """Return its connections without devices or loads, in the quarter hours of meters."""
+        return replace(
+            self,
+            description="Connections whose members enter their own devices and loads",
+            devices=(),
+            load_kw={bus: [0] * 24 for bus in self.load_kw},
+            available_kw={},
+            heat_kw={},
+            interval_minutes=15,
+        )
 
 
 def _scale_profile(shape: Sequence[int], size: float) -> list[float]:
@@ -248,7 +261,7 @@ description = "{description}"
 
 start = "{day} 00:00"        # the day to plan
 time_zone = "{time_zone}"  # of start and of the times in the tables
-interval_minutes = 60             # 15 plans in quarter hours; the tables can stay as they are
+interval_minutes = {minutes}             # 60 or 15; the tables can stay as they are
 
 currency = "EUR"
 price_unit = "EUR/kWh"            # of tariff.csv and of costs in devices.csv
@@ -288,10 +301,10 @@ _ROW_MEANINGS: Final = {
     "buses.csv": "a bus: a customer, a junction or the substation",
     "branches.csv": "a cable or transformer",
     "devices.csv": "a battery, car, heat pump, PV system or other device",
-    "load_p_kw.csv": "the load of each customer in one hour",
-    "available_kw.csv": "the PV and wind forecast for one hour",
-    "tariff.csv": "the prices of one hour",
-    "heat_kw.csv": "the heat demand of each heat pump in one hour",
+    "load_p_kw.csv": "the load of each customer in one interval",
+    "available_kw.csv": "the PV and wind forecast for one interval",
+    "tariff.csv": "the prices of one interval",
+    "heat_kw.csv": "the heat demand of each heat pump in one interval",
 }
 _COMMENTS: Final = {
     "buses.csv": (
@@ -308,7 +321,7 @@ _COMMENTS: Final = {
         "A car is plugged in from window_start to window_end and gains energy_required_kwh.",
     ),
     "load_p_kw.csv": (
-        "Mean load of each customer in the hour that begins at the given time. Without devices.",
+        "Mean load of each customer in the interval from the given time. Without devices.",
     ),
     "available_kw.csv": ("Forecast of available power with a column for each pv and wind.",),
     "heat_kw.csv": ("Heat demand of each heat pump.",),
@@ -322,17 +335,21 @@ def render_template(
 ) -> dict[str, str]:
     """Return the text of each file of a new folder; ``day`` is its date, e.g. ``2026-05-04``."""
     labels = {"name": name, "description": template.description}
+    minutes = template.interval_minutes
     tables = _network_tables(template) | {
         "devices.csv": _pad_rows(("device", "bus", "kind", *template.columns), template.devices),
-        "load_p_kw.csv": _hourly_table(template.load_kw),
-        "available_kw.csv": _hourly_table(template.available_kw),
-        "tariff.csv": _hourly_table(
-            {"buy": _scale_profile(_PRICE_PROFILE, 1), "sell": [0.08] * 24}
+        "load_p_kw.csv": _series_table(template.load_kw, minutes),
+        "available_kw.csv": _series_table(template.available_kw, minutes),
+        "tariff.csv": _series_table(
+            {"buy": _scale_profile(_PRICE_PROFILE, 1), "sell": [0.08] * 24}, minutes
         ),
     }
+    if not template.available_kw:
+        del tables["available_kw.csv"]
     if template.heat_kw:
-        tables["heat_kw.csv"] = _hourly_table(template.heat_kw)
-    settings, advice = _SETTINGS.format(**labels, day=day, time_zone=time_zone), _MEMBER_ADVICE
+        tables["heat_kw.csv"] = _series_table(template.heat_kw, minutes)
+    advice = _MEMBER_ADVICE
+    settings = _SETTINGS.format(**labels, day=day, time_zone=time_zone, minutes=minutes)
     if template.branches:
         settings += _NETWORK_SETTINGS.format(base_kv=template.base_kv)
         advice = _NETWORK_ADVICE.format(types=template.suggested_types)
@@ -360,6 +377,8 @@ def _pad_rows(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> _Tabl
     return columns, [[*row, *[""] * (len(columns) - len(row))] for row in rows]
 
 
-def _hourly_table(columns: Mapping[str, Sequence[float]]) -> _Table:
-    rows = zip(*columns.values(), strict=True)
-    return ("time", *columns), [(f"{hour:02}:00", *row) for hour, row in enumerate(rows)]
+def _series_table(columns: Mapping[str, Sequence[float]], minutes: int) -> _Table:
+    """Return hourly series as a table with a row for each interval."""
+    rows = [[series[hour] for series in columns.values()] for hour in range(24)]
+    starts = (divmod(start, 60) for start in range(0, 24 * 60, minutes))
+    return ("time", *columns), [(f"{hour:02}:{minute:02}", *rows[hour]) for hour, minute in starts]

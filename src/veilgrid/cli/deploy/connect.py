@@ -46,6 +46,11 @@ _SETUP: tuple[_Decorator, ...] = (
         "--battery-kwh", type=_RATING, help="Capacity of a battery that is not listed yet."
     ),
     click.option(
+        "--battery-wear",
+        type=click.FloatRange(0.0, 1.0),
+        help="Its wear in currency for each discharged kWh, such as 0.03. Default: none.",
+    ),
+    click.option(
         "--ca-file",
         type=click.Path(exists=True, dir_okay=False, resolve_path=True),
         help="CA certificate of an https URL. Default: those of the system.",
@@ -173,6 +178,7 @@ def _request(
         is_controlling=control,
         battery_kw=ratings["battery_kw"],
         battery_kwh=ratings["battery_kwh"],
+        battery_wear=ratings["battery_wear"],
     )
 
 

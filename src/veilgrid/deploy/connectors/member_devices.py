@@ -35,6 +35,8 @@ class SetupRequest:
         False to observe only. Control is never kept from an earlier setup.
     battery_kw, battery_kwh
         The rating and the capacity of a battery that is not in the member's table yet.
+    battery_wear
+        The cost of each kWh that this battery discharges, in the community's currency.
     """
 
     url: str = ""
@@ -44,6 +46,7 @@ class SetupRequest:
     is_controlling: bool = False
     battery_kw: float | None = None
     battery_kwh: float | None = None
+    battery_wear: float | None = None
 
 
 def choose_bus(settings: Settings, wanted: str, previous: Connection | None) -> str:
@@ -121,18 +124,22 @@ def unlisted_devices(
             continue
         problem = "is not among your devices, so it counts as part of the load"
         warnings.append(Finding(f"the {name} system", problem, advice))
-    if (request.battery_kw or request.battery_kwh) and (
+    if (request.battery_kw or request.battery_kwh or request.battery_wear) and (
         "battery" in kinds or "battery" not in found
     ):
         problem = (
             "are ignored, because they are only for a battery that is found and not yet listed"
         )
-        warnings.append(Finding("--battery-kw and --battery-kwh", problem))
+        warnings.append(Finding("--battery-kw, --battery-kwh and --battery-wear", problem))
     return new, warnings
 
 
 def add_devices(
-    settings: Settings, bus: str, new: Mapping[str, DeviceSettings], solar_kw: HourlyKw
+    settings: Settings,
+    bus: str,
+    new: Mapping[str, DeviceSettings],
+    solar_kw: HourlyKw,
+    wear: float | None,
 ) -> None:
     """Append devices to the member's table. PV gets the mean of its history as its typical day."""
     for name, device in new.items():
@@ -140,6 +147,8 @@ def add_devices(
         if device.kind == "battery":
             cells["charge_max_kw"] = cells["discharge_max_kw"] = f"{device.draw_kw:g}"
             cells["energy_max_kwh"] = f"{device.capacity_kwh:g}"
+            if wear:
+                cells["cost_linear"] = f"{wear:g} {settings.deployment.currency}/kWh"
         else:
             path = settings.owner_folder / _AVAILABLE_TABLE
             horizon = open_member_data(settings.owner_folder, settings.me.buses).horizon

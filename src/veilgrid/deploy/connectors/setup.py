@@ -101,7 +101,7 @@ def connect_home_assistant(
             advice = "pick the entities that command one; see `veilgrid help home-assistant`"
             raise InputError([Finding("--control", "has no device to command", advice)])
         solar_kw = history.get(AVAILABLE_TABLE, {}).get(NEW_NAMES["pv"], {})
-        add_devices(settings, bus, new, solar_kw)
+        add_devices(settings, bus, new, solar_kw, request.battery_wear)
         if any(history.values()):
             save_imported_history(settings, history)
         connection = replace(connection, devices=devices)
@@ -153,7 +153,7 @@ def connect_evcc(settings: Settings, request: SetupRequest) -> SetupResult:
         advice = "add a car on your page, or with `veilgrid member add-device` before this command"
         numbers = ", ".join(map(str, sorted(unused)))
         warnings.append(Finding(f"loadpoint {numbers}", "counts as part of the load", advice))
-    add_devices(settings, connection.bus, new, {})
+    add_devices(settings, connection.bus, new, {}, request.battery_wear)
     connection = replace(connection, devices=devices, is_controlling=request.is_controlling)
     warnings += _replace_connection(settings, connection)
     return SetupResult(connection=connection, added=tuple(new), warnings=tuple(warnings))

@@ -39,6 +39,11 @@ from veilgrid.web.processes import ProcessMonitor
 from veilgrid.web.rendering import Home, form_key, host_state, render_page, state_of
 
 _PICK: Final = "pick:"
+_BATTERY_FIELDS: Final = {
+    "battery_kw": "The power",
+    "battery_kwh": "The capacity",
+    "battery_wear": "The wear",
+}
 _RATING_MAX: Final = 1e6
 _INVITATION_LINES_MAX: Final = 50
 _MAIN_ROLES: Final = {
@@ -136,7 +141,7 @@ def _connect(settings: Settings, form: FormData, now_s: float) -> SetupResult:
         add_device(settings.owner_folder, _car_cells(form, bus))
     ratings = {
         name: number_of(form, name, label, _RATING_MAX)
-        for name, label in (("battery_kw", "The power"), ("battery_kwh", "The capacity"))
+        for name, label in _BATTERY_FIELDS.items()
         if text_of(form, name)
     }
     # The form of the connection does not show earlier picks, so its empty fields remove none.
@@ -152,6 +157,7 @@ def _connect(settings: Settings, form: FormData, now_s: float) -> SetupResult:
         is_controlling="control" in form,
         battery_kw=ratings.get("battery_kw"),
         battery_kwh=ratings.get("battery_kwh"),
+        battery_wear=ratings["battery_wear"] / 100.0 if "battery_wear" in ratings else None,
     )
     if (text_of(form, "system") or (previous.system if previous else "")) == "evcc":
         return setup.connect_evcc(settings, request)
