@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from nacl.public import PublicKey, SealedBox
 
 import veilgrid
+from tests.deploy.test_meter_files import drop
 from tests.support.billing_service import (
     BUSES,
     PARTIES,
@@ -193,11 +194,16 @@ def test_invalid_readings_of_the_operator_only_delay_a_bill(street, monkeypatch)
     assert "has sent invalid readings" in str(street.bills(DAY, "anna")[0].remarks)
 
 
-def test_a_claim_of_shifted_energy_is_cut_to_the_connections_power(street, monkeypatch):
+def grant_credits(monkeypatch) -> None:
+    """Let each member claim 20 kWh at 0.50 EUR, for requests of two hours."""
     credit = {"flexibility_price": 0.5, "flexibility_kwh_max": 2 * 15.0}
     name = f"{make_bill_job.__module__}.with_credit"
     monkeypatch.setattr(name, lambda terms, _: replace(terms, **credit))
     monkeypatch.setattr(site_readings, "shifted_kwh", lambda *_: 20.0)
+
+
+def test_a_claim_of_shifted_energy_is_cut_to_the_connections_power(street, monkeypatch):
+    grant_credits(monkeypatch)
     street.admit_as("cara-site", power_kw=11.0)
     street.admit_as("dora-site", power_kw=5.0)
     street.start(*street.nodes())
@@ -490,23 +496,63 @@ def test_a_slot_has_one_result_despite_a_corrupt_party(street, first_attempt, fa
     assert not any(street.status(node).failures for node in street.nodes())
 
 
-@pytest.mark.parametrize("is_denying", [False, True])
-def test_a_new_party_corrects_a_bill_on_inputs_that_it_cannot_read(street, monkeypatch, is_denying):
-    """If a corrupt party denies its seeds too, nobody may be estimated for that reason."""
-    street.start(*street.nodes())
-    street.run_slot(DAY, 0)
-    new = new_identity(street.settings(PARTIES[0]), "party-5")
+def replace_first_party(street, monkeypatch, name: str, *, is_denying: bool) -> None:
+    """Give its place to a new key; the second party may then deny its seeds of Anna's inputs."""
+    new = new_identity(street.settings(PARTIES[0]), name)
     entries = street.log.state.charters[-1].charter.deployment.process
     street.change(process=tuple(new.me if p.node == PARTIES[0] else p for p in entries))
-    street.stop(PARTIES[0], "anna-site")
+    street.stop(PARTIES[0])
     street.start_as(new)
     honest = Mailbox._valid_seeds
+    annas = {s.signature for m in sent(street, "anna-site", BillInput) for s in m.body.submissions}
 
     def valid_seeds(mailbox, submission):
-        is_denied = is_denying and (mailbox.party, submission.client) == (2, "home-1")
+        is_denied = is_denying and mailbox.party == 2 and submission.signature in annas
         return {} if is_denied else honest(mailbox, submission)
 
     monkeypatch.setattr(Mailbox, "_valid_seeds", valid_seeds)
+
+
+def test_no_party_erases_a_credit_that_a_new_party_cannot_read(street, monkeypatch):
+    grant_credits(monkeypatch)
+    drop(street, "a_kwh.csv", {BUSES[name]: kwh for name, kwh in NET_KWH.items()}, DAY)
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
+    replace_first_party(street, monkeypatch, "party-5", is_denying=True)
+    changed = NET_KWH | {"cara": NET_KWH["cara"] + 1}
+    drop(street, "a_kwh.csv", {BUSES[name]: kwh for name, kwh in changed.items()}, DAY)
+    street.now_s = street.period(DAY).due_s(1) + 75
+    street.run(SLOT_S)
+    amounts = [[s.cents("flexibility") for s in bill.statements] for bill in street.bills(DAY)]
+    assert amounts == [[-1000] * 4] * 2
+
+
+def test_a_member_without_own_readings_of_its_two_meters_gets_its_credit(street, monkeypatch):
+    grant_credits(monkeypatch)
+    state, table = street.log.state, b"member,meter\nhome-1,AT1\nhome-1,AT2\n"
+    first, *later = state.charters
+    charter = replace(first.charter, files=first.charter.files | {"members.csv": table})
+    street.log.state = replace(state, charters=(replace(first, charter=charter), *later))
+    shutil.rmtree(street.settings("anna-site").owner_folder / str(DAY))
+    others = {BUSES[name]: NET_KWH[name] for name in NAMES[1:]}
+    drop(street, "a_kwh.csv", others | {"AT1": _KWH[0], "AT2": -0.1 * _KWH[0]}, DAY)
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
+    statements = street.bills(DAY)[0].statements
+    assert [(s.cents("flexibility"), s.missing) for s in statements] == [(-1000, "")] * 4
+
+
+@pytest.mark.parametrize(
+    ("name", "is_denying"), [("party-5", False), ("party-5", True), (PARTIES[0], True)]
+)
+def test_a_new_party_corrects_a_bill_on_inputs_that_it_cannot_read(
+    street, monkeypatch, name, is_denying
+):
+    """If a corrupt party denies its seeds too, nobody may be estimated for that reason."""
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
+    replace_first_party(street, monkeypatch, name, is_denying=is_denying)
+    street.stop("anna-site")
     changed = NET_KWH | {"cara": NET_KWH["cara"] + 1}
     street.write_readings("cara", DAY, changed["cara"])
     street.now_s = street.period(DAY).due_s(1) + 75  # The first attempt has parties 5, 2 and 3.
@@ -514,7 +560,7 @@ def test_a_new_party_corrects_a_bill_on_inputs_that_it_cannot_read(street, monke
     street.start("anna-site")
     street.run(1)
     assert_statements(street, NET_KWH, changed)
-    assert sent(street, "party-5", BillRound)
+    assert sent(street, name, BillRound)
 
 
 def test_a_member_that_has_lost_its_disk_gets_its_statements_again(street):

@@ -364,6 +364,21 @@ def test_a_restricted_peer_gets_a_short_queue_a_low_rate_and_no_long_frame(tmp_p
     real(main())
 
 
+def test_a_new_connection_does_not_clear_a_peers_debt_of_bytes(tmp_path: Path) -> None:
+    async def main() -> None:
+        node = Node(B, tmp_path, peers=[dataclasses.replace(peer(A), bytes_max=40_000)])
+        port = node.listen()
+        async with nodes(node):
+            node.endpoint._links[A].byte_bucket.take(1e7, node.endpoint.now())
+            with await raw(port) as sender:
+                frames = [data(n, Vote(n, n)) for n in range(1, 1500)]
+                sender.sendall(hello(b"i" * 16) + b"".join(frames))
+                await until(lambda: node.endpoint.metrics.throttled)
+                assert node.endpoint.metrics.octets_received < 20_000
+
+    real(main())
+
+
 def test_a_silent_connection_is_cut_and_made_anew(tmp_path: Path) -> None:
     async def main() -> None:
         async with Proxy(0) as proxy:

@@ -85,7 +85,10 @@ def compute_held(
         raise RunAborted("these parties cannot read an input to an earlier bill")
     if claims is not None and claims.clients:
         limits = dict.fromkeys(claims.clients, protocol.input_limit(terms))
-        claimed = yield from protocol.accept_inputs(mpc, claims, limits, {})
+        reasons_by_claim: dict[str, str] = {}
+        claimed = yield from protocol.accept_inputs(mpc, claims, limits, reasons_by_claim)
+        if any(reasons_by_claim.get(name) == "unreadable" for name in required):
+            raise RunAborted("these parties cannot read a claim to an earlier bill")
         size = protocol.input_size(terms)
         for name in sorted(claimed.keys() & inputs.keys()):
             readings, shifted = inputs[name], claimed[name][size - 2]

@@ -369,7 +369,7 @@ class Connection:
                 self._handle_frame(frame)
                 if self.is_closed:
                     return
-            if count < _TLS_RECORD_LENGTH and not self._socket.pending():
+            if self._pauses or (count < _TLS_RECORD_LENGTH and not self._socket.pending()):
                 return
         self._loop.call_soon(self.read)  # A selector does not see data buffered by TLS.
 
@@ -383,6 +383,7 @@ class Connection:
             except msgspec.DecodeError:
                 raise wire.MalformedFrame("the peer's hello is malformed") from None
             endpoint.attach(self, hello)
+            self._throttle(0)  # The peer may owe a pause from its previous connection.
             return
         endpoint.metrics.frames_received += 1
         if frame.acknowledged:

@@ -23,6 +23,7 @@ from veilgrid.deploy.log.execution import CHECKPOINT_INTERVAL, encode_entry
 from veilgrid.deploy.log.follower import Follower, ForkError, extension_of
 from veilgrid.deploy.log.messages import Consensus, Extension, Fetch, Head
 from veilgrid.deploy.log.outbox import Answer, answer, post
+from veilgrid.deploy.log.pacing import Allowance
 from veilgrid.deploy.log.records import (
     Entry,
     Leave,
@@ -308,6 +309,43 @@ def test_a_party_sends_no_answer_that_a_frame_cannot_carry(monkeypatch) -> None:
     assert any(isinstance(effect.message, Extension) for effect in log.on_message("anna", fetch))
     monkeypatch.setattr("veilgrid.deploy.log.host.FRAME_LENGTH_MAX", 2000)
     assert not log.on_message("anna", fetch)
+
+
+def padded_request(community: LogWorld, sender: str, length: int) -> Request:
+    """Return a sender's next request, which is ordered but has no effect."""
+    signer, log = signer_of(sender), community.log("party-2")
+    client = signer.verify_key.hex()
+    fields = client, log._core.service.last_number(client) + 1, (bytes(length),)
+    return Request(*fields, SigningContext(log.log_id).sign(signer, "request", *fields))
+
+
+def test_a_flood_of_requests_does_not_use_up_what_a_member_may_fetch() -> None:
+    """The flooding party could then serve only the members that it wants in a plan."""
+    community = LogWorld.founded()
+    community.tamper = lambda sender, send: [send] * ((sender, send.to) != ("party-4", "anna"))
+    for party in community.state().parties():
+        community.log(party)._served_bytes = Allowance(5e4, 1.0)
+    for _ in range(8):
+        request = Consensus(padded_request(community, "party-4", 60_000))
+        community.world.post("party-1", Received("party-4", request))
+        community.run(3)
+    assert community.execute("anna", DECLARATION, 10) == ACCEPTED
+    log, old = community.log("party-2"), Fetch(Head(0, 0))
+    assert [bool(log.on_message("anna", old)) for _ in range(2)] == [True, False]
+
+
+def test_senders_with_few_earlier_requests_do_not_fill_each_batch_first(monkeypatch) -> None:
+    monkeypatch.setattr("veilgrid.ledger.pbft._normal_case.BATCH_LENGTH_MAX", 10_000)
+    community = LogWorld.founded()
+    for _ in range(3):
+        request = Consensus(padded_request(community, "anna", 10))
+        community.world.post("party-1", Received("anna", request))
+        community.run(0.1)
+    primary = community.log("party-1")._core
+    first, later = (padded_request(community, sender, 9_990) for sender in ("anna", "ben"))
+    assert first.number > later.number
+    primary._pending_requests = {(own.client, own.number): own for own in (first, later)}
+    assert primary._collect_batch().requests == (first,)
 
 
 def test_a_party_keeps_no_padded_message_of_another() -> None:

@@ -94,6 +94,7 @@ class LogHost:
         self._client = LogClient(self.log_id, signer, settings.state)
         self._fetches, self._peers = FetchPlan(), set[NodeId]()
         self._requests, self._served_bytes = Allowance(200, 0.1), Allowance(64e6, 1e5)
+        self._served_until: dict[str, int] = {}
         self._status_s, self._status_wait_s = -math.inf, 0.0
         if self._wal.is_accepted:
             self.state = self._core.service.state
@@ -302,9 +303,14 @@ class LogHost:
                 effects = replica.on_head(sender, message) if is_replica else []
                 is_ahead = (sequence, stable) < (own.sequence, own.stable)
                 return [Send(sender, own), *effects] if is_query or is_ahead else effects
-            case Fetch(head) if self._served_bytes.left(sender, now_s) > 0:
-                extension = replica.extension(head)
-                self._served_bytes.spend(sender, size := len(encode(extension)) + 1000, now_s)
+            case Fetch(head):
+                # Only repeated data counts, or a flood of requests would cut honest followers off.
+                is_new = self._served_until.get(sender, 0) <= head.sequence < own.sequence
+                if not is_new and self._served_bytes.left(sender, now_s) <= 0:
+                    return []
+                size = len(encode(extension := replica.extension(head))) + 1000
+                self._served_bytes.spend(sender, 0 if is_new else size, now_s)
+                self._served_until[sender] = own.sequence
                 return [Send(sender, extension)] if size < FRAME_LENGTH_MAX else []
             case Consensus(Request() as request) if replica.is_new(request):
                 if not is_replica:

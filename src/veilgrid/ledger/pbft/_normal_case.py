@@ -101,11 +101,15 @@ class NormalCase(Checkpointing):
         return Send(NodeId(client), Reply(*fields, signature))
 
     def _collect_batch(self) -> Batch:
-        """Return the next batch: requests in each client's order, within the limits."""
+        """Return the next batch: requests in each client's order, within the limits.
+
+        The clients' next requests go by arrival. By number, new clients could starve old ones.
+        """
         requests: list[Request] = []
         length = 0
         for (client, number), request in sorted(
-            self._pending_requests.items(), key=lambda item: item[0][1]
+            self._pending_requests.items(),
+            key=lambda item: item[0][1] - self.service.last_number(item[0][0]),
         ):
             last_number = max(self._last_proposed.get(client, 0), self.service.last_number(client))
             size = sum(map(len, request.operations))

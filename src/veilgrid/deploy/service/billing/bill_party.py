@@ -193,7 +193,7 @@ class PartyBilling(BillingService):
     def _is_valid(self, sender: NodeId, new: BillInput, job: BillJob) -> bool:
         header, body, is_operator = new.header, new.body, sender == job.operator
         own = set(job.accounts if is_operator else job.members_of(sender))
-        connections, terms = job.connections_of(*header.claims.members), job.terms
+        connections, terms = job.connections_of(*own), job.terms
         note_bytes = sum(len(node) + len(note) for node, note in body.notes.items())
         per_meter = _NOTE_BYTES + _NOTE_BYTES_PER_READING * terms.horizon.interval_count
         if (
@@ -319,12 +319,14 @@ class PartyBilling(BillingService):
                 mailbox.accept(submission)
             return mailbox
 
-        # A party that has come since an input was sent cannot read it. A corrupt one could then
-        # have the member estimated by denying its own seeds, so that only ends the attempt.
+        # A party whose key is newer than an input cannot read it. A corrupt one could then have
+        # the member estimated by denying its own seeds, so that only ends the attempt.
+        keys = {job.terms.party_keys[job.parties.index(name)] for name in names}
         required = [
             submission.client
-            for submission, header in offered
-            if (first := self.slot_state(header.slot)) and not set(names) <= set(first.job.parties)
+            for submission, header in (*offered, *claimed)
+            if (first := self.slot_state(header.slot))
+            and not keys <= set(first.job.terms.party_keys)
         ]
         powers_kw = {
             c.name: kw for c in job.terms.connections() if (kw := job.account_of(c).power_kw)

@@ -19,7 +19,11 @@ from veilgrid.deploy.service.billing.bill_client import (
 )
 from veilgrid.deploy.service.billing.bill_messages import BillJob, Claims
 from veilgrid.deploy.service.billing.bills import READINGS_SUFFIX, BillStore, CollectedBill
-from veilgrid.deploy.service.billing.site_readings import load_local_readings, read_own_meters
+from veilgrid.deploy.service.billing.site_readings import (
+    bare_claims,
+    load_local_readings,
+    read_own_meters,
+)
 from veilgrid.deploy.service.billing.slots import SlotState
 from veilgrid.deploy.service.billing.supplied import energies_kwh, supplied_series
 from veilgrid.deploy.service.process import Context
@@ -62,6 +66,10 @@ class SiteBilling(BillingClient):
         if is_worse and readings:
             problems.append("the readings have more gaps than the billed ones, which stay in force")
         self.status.set_warning(f"readings_{state.slot.label}", "; ".join(problems))
+        if state.has_credits:
+            readings |= bare_claims(
+                self.context.settings, job, {*job.members_of(self.me)} - {*members}
+            )
         if is_worse or not readings:
             return Draft(claims) if claims.earlier_count and not carried else None
         sent = self.context.state.load(BILLS_SENT, SentInput, carried.slot.key) if carried else None
@@ -69,7 +77,7 @@ class SiteBilling(BillingClient):
             is_changed = sent.readings != readings_digest(state, readings)
         else:
             is_changed = not closed or any(_differences(job, s, readings) for s in billed)
-        if carried and carried.claims.members and not is_changed:
+        if carried and (carried.claims.members or not members) and not is_changed:
             return None
         return Draft(replace(claims, members=tuple(members), is_changed=is_changed), readings)
 

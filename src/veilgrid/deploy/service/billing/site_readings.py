@@ -1,5 +1,6 @@
 """A site process's own readings of a billing period: its daily files and its recorded history."""
 
+from collections.abc import Collection
 from datetime import date
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -9,6 +10,7 @@ from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from veilgrid.billing.program import is_within_range
+from veilgrid.billing.terms import Member
 from veilgrid.billing.totals import MeterSeries
 from veilgrid.deploy.service.billing.bill_messages import BillJob
 from veilgrid.deploy.service.billing.periods import day_horizons, interval_at
@@ -68,10 +70,23 @@ def load_local_readings(
         series |= {} if filled is None else {connection.name: filled}
     for member in terms.members if terms.flexibility_price is not None else ():
         if name := next((n for n in job.connections_of(member.name) if n in series), None):
-            span_s = (terms.horizon.local_time(t).timestamp() for t in (member.first, member.end))
-            kwh = shifted_kwh(settings.state, job.accounts[member.name].bus, *span_s)
-            series[name] = replace(series[name], flexibility_kwh=kwh)
+            series[name] = replace(series[name], flexibility_kwh=_shifted(settings, job, member))
     return series
+
+
+def bare_claims(settings: Settings, job: BillJob, names: Collection[str]) -> dict[str, MeterSeries]:
+    """Return the shifted energy of members without readings, in case the operator supplies them."""
+    zeros = np.zeros(job.terms.horizon.interval_count)
+    return {
+        job.connections_of(member.name)[0]: MeterSeries(zeros, flexibility_kwh=kwh)
+        for member in job.terms.members
+        if member.name in names and (kwh := _shifted(settings, job, member))
+    }
+
+
+def _shifted(settings: Settings, job: BillJob, member: Member) -> float:
+    span_s = (job.terms.horizon.local_time(t).timestamp() for t in (member.first, member.end))
+    return shifted_kwh(settings.state, job.accounts[member.name].bus, *span_s)
 
 
 def read_own_meters(
