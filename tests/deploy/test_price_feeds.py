@@ -15,6 +15,7 @@ from urllib.parse import parse_qsl, urlsplit
 import numpy as np
 import pytest
 
+from veilgrid.deploy.daily import price_feeds
 from veilgrid.deploy.daily.calendar import horizon_on
 from veilgrid.deploy.daily.sources import (
     InputsFile,
@@ -368,3 +369,12 @@ def test_a_reading_has_the_sources_retry_after(
     reading = take_reading(Source(source=f"{server.url}/prices"), "buy", tmp_path, TYPICAL, HORIZON)
     assert "Slow down" in reading.problem
     assert (reading.values, reading.wait_s) == ((), pytest.approx(900, abs=60))
+
+
+def test_many_short_periods_cannot_expand_a_document_beyond_its_limit(monkeypatch) -> None:
+    """Each repeats its prices, so a kilobyte could take a hundred megabytes in every party."""
+    monkeypatch.setattr(price_feeds, "_POINTS_MAX", 100)
+    one, two = (f"<Document>{entsoe_series(1, 0) * count}</Document>".encode() for count in (1, 2))
+    assert len(price_feeds._parse_entsoe(one, 1).rates) == 92
+    with pytest.raises(ValueError, match="too many points"):
+        price_feeds._parse_entsoe(two, 1)

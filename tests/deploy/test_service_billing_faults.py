@@ -527,6 +527,37 @@ def test_no_party_erases_a_credit_that_a_new_party_cannot_read(street, monkeypat
     assert amounts == [[-1000] * 4] * 2
 
 
+def test_a_claim_without_readings_does_not_use_up_a_members_submission(street, monkeypatch):
+    grant_credits(monkeypatch)
+    for name in NAMES[:2]:
+        shutil.rmtree(street.settings(f"{name}-site").owner_folder / str(DAY))
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
+    for name in NAMES[:2]:
+        street.write_readings(name, DAY, NET_KWH[name])
+    street.run(1500)
+    assert street.slots(DAY)[0].is_billed
+
+
+@pytest.mark.parametrize("event", ["a member loses its readings", "the operator is renamed"])
+def test_credits_stay_as_billed_from_the_operators_files(street, monkeypatch, event):
+    grant_credits(monkeypatch)
+    drop(street, "a_kwh.csv", {BUSES[name]: kwh for name, kwh in NET_KWH.items()}, DAY)
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
+    if is_renamed := event == "the operator is renamed":
+        new = new_identity(street.settings("operator"), "operator-2")
+        entries = street.log.state.charters[-1].charter.deployment.process
+        street.change(process=tuple(new.me if p.node == "operator" else p for p in entries))
+        street.stop("operator")
+        street.start_as(new)
+    else:
+        shutil.rmtree(street.settings("anna-site").owner_folder / str(DAY))
+    street.run_slot(DAY, 1)
+    amounts = [bill.statements[0].cents("flexibility") for bill in street.bills(DAY, "anna")]
+    assert amounts == [-1000] * (1 + is_renamed)
+
+
 def test_a_member_without_own_readings_of_its_two_meters_gets_its_credit(street, monkeypatch):
     grant_credits(monkeypatch)
     state, table = street.log.state, b"member,meter\nhome-1,AT1\nhome-1,AT2\n"

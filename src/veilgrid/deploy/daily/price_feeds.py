@@ -202,6 +202,8 @@ def _parse_entsoe(body: bytes, auction: int) -> Feed:
         for period in series.iterfind("{*}Period"):
             rates = _parse_entsoe_period(period, repeats=series.findtext("{*}curveType") == "A03")
             ranked += [(rate.end_s - rate.start_s, rate) for rate in rates]
+            if len(ranked) > _POINTS_MAX:
+                raise ValueError("the document has too many points")
     if other_auctions and not units:
         raise ValueError(
             f"ENTSO-E has only the prices of another auction (sequence {min(other_auctions)}); "

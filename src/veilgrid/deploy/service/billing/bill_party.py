@@ -308,8 +308,8 @@ class PartyBilling(BillingService):
             (submission, stored.header)
             for stored in inputs
             for submission in stored.body.submissions
-            if submission.client in supplied and stored.header.node != job.operator
-            if state.has_credits
+            if submission.client in supplied and state.has_credits
+            if submission.client in job.connections_of(*job.members_of(stored.header.node))
         ]
 
         def fill(pairs: list[tuple[Submission, InputHeader]]) -> Mailbox:

@@ -66,10 +66,9 @@ class SiteBilling(BillingClient):
         if is_worse and readings:
             problems.append("the readings have more gaps than the billed ones, which stay in force")
         self.status.set_warning(f"readings_{state.slot.label}", "; ".join(problems))
-        if state.has_credits:
-            readings |= bare_claims(
-                self.context.settings, job, {*job.members_of(self.me)} - {*members}
-            )
+        if state.has_credits and (members or not (carried and carried.claims.members)):
+            bare = {*job.members_of(self.me)} & {*state.supplied} - {*members}
+            readings |= bare_claims(self.context.settings, job, bare)
         if is_worse or not readings:
             return Draft(claims) if claims.earlier_count and not carried else None
         sent = self.context.state.load(BILLS_SENT, SentInput, carried.slot.key) if carried else None

@@ -75,7 +75,7 @@ def load_local_readings(
 
 
 def bare_claims(settings: Settings, job: BillJob, names: Collection[str]) -> dict[str, MeterSeries]:
-    """Return the shifted energy of members without readings, in case the operator supplies them."""
+    """Return the shifted energy of members whose readings only the operator has."""
     zeros = np.zeros(job.terms.horizon.interval_count)
     return {
         job.connections_of(member.name)[0]: MeterSeries(zeros, flexibility_kwh=kwh)
