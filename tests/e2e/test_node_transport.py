@@ -399,18 +399,18 @@ def test_a_silent_connection_is_cut_and_made_anew(tmp_path: Path) -> None:
 def test_a_fast_peer_is_slowed_down_and_loses_nothing(tmp_path: Path) -> None:
     async def main() -> None:
         first = Node(A, tmp_path)
-        other = Node(B, tmp_path, limits=LinkLimits(receive_frames_per_s=2000.0), peers=[peer(A)])
+        other = Node(B, tmp_path, limits=LinkLimits(receive_frames_per_s=100.0), peers=[peer(A)])
         first.endpoint.update_peers([peer(B, other.listen())])
         async with nodes(first, other):
             await first.endpoint.wait_connected(5)
             began = other.endpoint.now()
-            for number in range(5000):
-                first.endpoint.send(B, Vote(number, 0))
+            for number in range(500):  # Even a busy host reads these faster than the rate allows.
+                first.endpoint.send(B, Ping(number, bytes(10_000)))
             first.endpoint.flush()
-            await until(lambda: len(other.received) == 5000)
+            await until(lambda: len(other.received) == 500)
             assert other.endpoint.now() - began > 0.3
             assert other.endpoint.metrics.throttled > 0
-            assert other.numbers == list(range(5000))
+            assert [message.number for _, message in other.received] == list(range(500))
 
     real(main())
 
