@@ -15,7 +15,7 @@ import sys
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -291,8 +291,14 @@ def test_a_reading_is_found_in_no_file_but_its_sources(street: Street, tmp_path:
     meter, client = tmp_path / "meter.csv", _client_alone(tmp_path)
     meter.write_text(f"time,kw\n12:00,{MARKED}\n")
     command_line = [*client, str(invitation), "--follow", str(meter), "--rounds", "1", "--json"]
-    with ThreadPoolExecutor(1) as pool:
+    with ThreadPoolExecutor(2) as pool:
         sending = pool.submit(subprocess.run, command_line, capture_output=True, timeout=120)
+
+        def keep_fresh() -> None:
+            while not wait([sending], 0.5).done:  # The client drops the reading of a stopped meter.
+                meter.touch()
+
+        pool.submit(keep_fresh)
         while not sending.done():  # A round with a single source would be withheld.
             send_together(street, range(11, 16), 1, seed=3)
     done = sending.result()
