@@ -51,6 +51,7 @@ from veilgrid.deploy.log.view import LogState, TopicState
 from veilgrid.deploy.mqtt import Broker
 from veilgrid.deploy.next_day import set_toml_keys
 from veilgrid.deploy.node.health import query_health
+from veilgrid.deploy.service.billing.slots import OFFLINE_WAIT_S
 from veilgrid.deploy.settings import read_settings
 from veilgrid.forecast.rolling import slice_scenario
 from veilgrid.runtime.supervisor.fork_server import child_environment
@@ -495,7 +496,7 @@ class Street:
             self.homes[CORRECTOR].metered_kwh[self.hours(number).start] += 1.0
             self.write_readings(number)
             assert self.open_costs(number) != billed
-        if number == _CORRECTED_DAY + _CORRECTION_DAYS:
+        if number == _CORRECTED_DAY + _CORRECTION_DAYS + OFFLINE_WAIT_S // 86_400:  # No operator.
             self.await_correction(_CORRECTED_DAY)
         if number + 1 == self.programme.leaves:
             self.kill(f"{LEAVER}-site")
