@@ -47,6 +47,7 @@ def test_files_of_earlier_releases_are_read_and_kinds_in_one_folder_stay_apart(h
         "billing/status.json": b"{}",
         "billing/.part-0123": b"",
         "last-live-slot": b"1780000000.25",
+        "replaced-run": b"2026-06-01-1400",
     }.items():
         host.overwrite(name, content)
     store = host.store
@@ -55,6 +56,7 @@ def test_files_of_earlier_releases_are_read_and_kinds_in_one_folder_stay_apart(h
     assert store.keys(state.METER_HISTORY) == []
     assert store.load(state.PLAN_SUMS, list[list[float]], DAY) == [[1.5]]
     assert store.load(state.LAST_SLOT, float, "live") == 1780000000.25
+    assert store.load(state.REPLACED_RUN, bytes) == b"2026-06-01-1400"
 
 
 def test_damaged_history_is_kept_aside_and_recording_continues(
