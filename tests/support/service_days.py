@@ -45,7 +45,8 @@ from tests.support.simulated_homes import (
 )
 from veilgrid import bill
 from veilgrid.billing.archive import load_period
-from veilgrid.deploy.log.folder import read_state
+from veilgrid.deploy.log.folder import open_wal, read_state
+from veilgrid.deploy.log.follower import Follower
 from veilgrid.deploy.log.records import Topic
 from veilgrid.deploy.log.view import LogState, TopicState
 from veilgrid.deploy.mqtt import Broker
@@ -529,7 +530,7 @@ class Street:
         self.has_operator = False
 
     def replace_operator(self) -> None:
-        """Let a new organisation take over, up to its party's first plan and first vote."""
+        """Let a new organisation take over, until its party has planned and orders the log."""
         town, count = self.folder / SUCCESSOR, self.programme.count
         ports = free_ports(8)
         self.type_command(
@@ -553,6 +554,13 @@ class Street:
         self.check_plans(first)
         self.set_clock(self.time_s(first, 0))
         self.wait(lambda: party in self.log_state().clocks, "the new party's first vote", 0.5)
+        hosts = (*ORGANISATIONS, SUCCESSOR)
+        self.wait(lambda: all(party in self.replicas(h) for h in hosts), "the handover", 0.5)
+
+    def replicas(self, host: str) -> list[str]:
+        """Return the parties that order the log, as a host's party has stored them."""
+        wal = open_wal(read_settings(self.folder / host / "nodes" / f"{host}-party.toml"))
+        return [m.node for m in Follower(wal.genesis, wal.records).service.configuration.replicas]
 
     def run_day(self, number: int) -> None:
         programme = self.programme
