@@ -378,3 +378,12 @@ def test_many_short_periods_cannot_expand_a_document_beyond_its_limit(monkeypatc
     assert len(price_feeds._parse_entsoe(one, 1).rates) == 92
     with pytest.raises(ValueError, match="too many points"):
         price_feeds._parse_entsoe(two, 1)
+
+
+def test_periods_without_prices_count_towards_the_limit(monkeypatch) -> None:
+    """Otherwise a response of some megabytes would occupy every party for many minutes."""
+    monkeypatch.setattr(price_feeds, "_POINTS_MAX", 100)
+    empty = entsoe_series(1, 0).replace("Point>", "Other>")
+    assert not price_feeds._parse_entsoe(f"<Document>{empty}</Document>".encode(), 1).rates
+    with pytest.raises(ValueError, match="too many points"):
+        price_feeds._parse_entsoe(f"<Document>{empty * 2}</Document>".encode(), 1)

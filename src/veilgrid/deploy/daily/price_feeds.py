@@ -185,7 +185,7 @@ def _parse_entsoe(body: bytes, auction: int) -> Feed:
     if b"<!DOCTYPE" in body or b"\0" in body:
         raise ValueError("the response is a web page or has a DTD; expected ENTSO-E XML in UTF-8")
     root = ET.fromstring(body)  # noqa: S314 - without a DTD there are no entities
-    ranked, units, other_auctions = [], set(), set()
+    ranked, units, other_auctions, step_count = [], set(), set(), 0
     for series in root.iterfind("{*}TimeSeries"):
         if series.findtext("{*}contract_MarketAgreement.type", "A01") != "A01":
             continue  # An intraday auction.
@@ -199,10 +199,11 @@ def _parse_entsoe(body: bytes, auction: int) -> Feed:
             series.findtext(f"{{*}}{name}_Unit.name") for name in ("currency", "price_Measure")
         )
         units.add(f"{currency_unit or ''}/{energy_unit or 'MWh'}")
+        repeats = series.findtext("{*}curveType") == "A03"
         for period in series.iterfind("{*}Period"):
-            rates = _parse_entsoe_period(period, repeats=series.findtext("{*}curveType") == "A03")
-            ranked += [(rate.end_s - rate.start_s, rate) for rate in rates]
-            if len(ranked) > _POINTS_MAX:
+            rates = list(_parse_entsoe_period(period, repeats=repeats))
+            ranked += [(r.end_s - r.start_s, r) for r in rates if not math.isnan(r.value)]
+            if (step_count := step_count + len(rates)) > _POINTS_MAX:
                 raise ValueError("the document has too many points")
     if other_auctions and not units:
         raise ValueError(
@@ -216,7 +217,7 @@ def _parse_entsoe(body: bytes, auction: int) -> Feed:
 
 
 def _parse_entsoe_period(period: ET.Element, *, repeats: bool) -> Iterator[Rate]:
-    """Yield the rates of a period; with curve type A03 an omitted point repeats the last one."""
+    """Yield a rate for each step; an omitted point is NaN, or the last one if ``repeats``."""
     start_s, end_s = (
         parse_timestamp(period.findtext(f"{{*}}timeInterval/{{*}}{name}", ""))
         for name in ("start", "end")
@@ -231,5 +232,4 @@ def _parse_entsoe_period(period: ET.Element, *, repeats: bool) -> Iterator[Rate]
     price = math.nan
     for index in range(round((end_s - start_s) / step_s)):
         price = prices.get(index + 1, price if repeats else math.nan)
-        if not math.isnan(price):
-            yield Rate(start_s + index * step_s, start_s + (index + 1) * step_s, price)
+        yield Rate(start_s + index * step_s, start_s + (index + 1) * step_s, price)
