@@ -313,6 +313,19 @@ def test_a_failed_replan_keeps_the_earlier_plan(community):
     assert "Your devices are under their own control" in text
 
 
+@pytest.mark.parametrize(
+    ("status", "notice"),
+    [("alone", "There is no joint plan, so"), ("skipped", "A re-plan was skipped, so")],
+)
+def test_a_run_that_needs_no_joint_plan_is_not_shown_as_a_failure(community, status, notice):
+    turn = PlanningRun(0.0, TODAY, "12:00")
+    for node, host, page in (("anna-site", "anna", "member"), ("operator", "dso", "operator")):
+        community.store_result(node, turn, status=status, reason="too few members take part")
+        _, text = show(getattr(community, host), page)
+        assert notice in text
+        assert not re.search("failed:|without you|gave no agreed plan", text)
+
+
 def test_a_member_sees_the_warnings_of_its_bill(community):
     path = community.anna / "plans/bills/2026-05/bill.json"
     warning = {"where": "the statement", "problem": "differs from <your> readings", "advice": ""}

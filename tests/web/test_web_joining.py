@@ -127,7 +127,13 @@ def check_second_approval(community, member: Browser) -> None:
     assert "The change is approved." in text(party.submit("/administration", **approval))
     community.world.run(60)
     assert "home-2-site" in community.members()
+    today = member.get("/api/member").json()["today"]
+    result = community.home / "home-2" / "plans" / today / "home-2-site.json"
+    result.parent.mkdir(parents=True, exist_ok=True)
+    result.write_text('{"status": "left_out", "reason": "it is not a participant yet"}')
     assert "You take part from" in text(member.get("/member"))
+    assert "planned without you" not in text(member.get("/member"))
+    assert member.get("/api/member").json()["status"] == "left_out"
 
 
 def test_a_member_sees_a_coming_change_of_the_rules(community):
