@@ -118,6 +118,7 @@ def test_an_invalid_change_is_not_proposed(community: ChangingCommunity) -> None
         ("move", "anna-site", "localhost"): "neither a party nor the operator",
         ("replace", "party-1", community.home / "anna" / "anna.request"): "not for one party",
         ("move", "party-1", "localhost:1", "--port", 2): "neither a host name",
+        ("move", "party-1", "localhost:99999"): "has the port 99999",
         ("propose",): "no edits",
     }.items():
         with pytest.raises(InputError, match=message):

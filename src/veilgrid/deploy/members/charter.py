@@ -123,8 +123,12 @@ def with_new_bus(charter: Charter, bus: str, parent: str, line: Mapping[str, str
 
 def propose_move(host: Host, node: str, address: str, port: int | None) -> Outcome:
     """Propose a new address, which may end in a port; without any, a process keeps its port."""
-    if port is None and (parts := re.fullmatch(r"(?:\[(.+)\]|([^:]+)):([0-9]{1,5})", address)):
+    if port is None and (parts := re.fullmatch(r"(?:\[(.+)\]|([^:]+)):([0-9]{1,9})", address)):
         address, port = parts[1] or parts[2], int(parts[3])
+        if not 0 < port < 2**16:
+            raise InputError(
+                [Finding("ADDRESS", f"has the port {port}", "use one from 1 to 65535")]
+            )
     check_host(address, "ADDRESS", "write HOST or HOST:PORT, and give the port only once")
     state = founded_state(host)
     entry = _server(state.deployment_on(state.today).process, node)
