@@ -247,6 +247,7 @@ class _LogDriver:
         try:
             context = open_context(installed, time.time, lambda: process.connected, self._status)
             machine = build(context)
+            machine.contains_bugs = self._rehearsal is None
             machine.add("planning", planning := PlanningService(context, planner, self._rehearsal))
             self._schedule = planning.schedule
             await self._listen(context.settings)

@@ -110,7 +110,16 @@ class ProcessMachine:
     idle_s
         All services are woken at least this often, which is how they notice a jump of the clock or
         a new file.
+
+    Attributes
+    ----------
+    contains_bugs
+        Whether any other exception counts like a `VeilgridError`, so that a bug in one service does
+        not stop the log. A simulation leaves this off to find it. The log itself always raises, as
+        it has to be rebuilt from its write-ahead log.
     """
+
+    contains_bugs = False
 
     def __init__(
         self, context: Context, services: Mapping[str, Service], idle_s: float = 1.0
@@ -191,8 +200,11 @@ class ProcessMachine:
             effects = handler(service)
             retry_s = self._due_s[name] if name in self._failed else math.inf
             self._due_s[name] = min(service.due_s(), retry_s)
-        except VeilgridError as error:
-            self.context.status.set_failure(name, f"{error}; trying again")
+        except Exception as error:
+            is_bug = not isinstance(error, VeilgridError)
+            if is_bug and (name == "log" or not self.contains_bugs):
+                raise
+            self.context.status.set_failure(name, f"{error}; trying again", is_bug=is_bug)
             self._failed.add(name)
             self._due_s[name] = self.context.clock() + _RETRY_S
             return []
