@@ -28,7 +28,7 @@ from veilgrid.billing.totals import MeterSeries
 from veilgrid.deploy.daily.messages import Reading
 from veilgrid.deploy.daily.prices import price_topic
 from veilgrid.deploy.log.records import Close, Leave, Rejection, ReplaceKey, Report, Submit
-from veilgrid.deploy.service.billing import bill_site, site_readings
+from veilgrid.deploy.service.billing import bill_operator, bill_site, site_readings
 from veilgrid.deploy.service.billing.bill_client import Draft
 from veilgrid.deploy.service.billing.bill_messages import (
     Account,
@@ -55,7 +55,7 @@ from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.messages import Message
 from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.state import BILL_ATTEMPTS, BILLS_COLLECTED, MemoryDisk, StateStore
-from veilgrid.machine import Send
+from veilgrid.machine import Received, Send
 from veilgrid.mpc.inputs.client import Mailbox
 from veilgrid.runtime.codec import Codec
 from veilgrid.secret import Secret
@@ -523,8 +523,7 @@ def test_no_party_erases_a_credit_that_a_new_party_cannot_read(street, monkeypat
     drop(street, "a_kwh.csv", {BUSES[name]: kwh for name, kwh in changed.items()}, DAY)
     street.now_s = street.period(DAY).due_s(1) + 75
     street.run(SLOT_S)
-    amounts = [[s.cents("flexibility") for s in bill.statements] for bill in street.bills(DAY)]
-    assert amounts == [[-1000] * 4] * 2
+    assert credit_cents(street) == [[-1000] * 4] * 2
 
 
 def test_a_claim_without_readings_does_not_use_up_a_members_submission(street, monkeypatch):
@@ -556,6 +555,72 @@ def test_credits_stay_as_billed_from_the_operators_files(street, monkeypatch, ev
     street.run_slot(DAY, 1)
     amounts = [bill.statements[0].cents("flexibility") for bill in street.bills(DAY, "anna")]
     assert amounts == [-1000] * (1 + is_renamed)
+
+
+def credit_cents(street) -> list[list[int]]:
+    return [[s.cents("flexibility") for s in bill.statements] for bill in street.bills(DAY)]
+
+
+def test_a_claim_counts_when_the_files_arrive_after_its_site_has_gone(street, monkeypatch):
+    grant_credits(monkeypatch)
+    shutil.rmtree(street.settings("anna-site").owner_folder / str(DAY))
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
+    street.stop("anna-site")
+    drop(street, "a_kwh.csv", {BUSES[name]: kwh for name, kwh in NET_KWH.items()}, DAY)
+    street.run_slot(DAY, 1)
+    street.now_s += OFFLINE_WAIT_S
+    street.run(SLOT_S)
+    assert credit_cents(street) == [[0, -1000, -1000, -1000], [-1000] * 4]
+
+
+def test_a_claim_without_any_readings_causes_no_correction(street, monkeypatch):
+    grant_credits(monkeypatch)
+    shutil.rmtree(street.settings("anna-site").owner_folder / str(DAY))
+    street.start(*street.nodes("anna-site"))
+    street.run_slot(DAY, 0)
+    street.start("anna-site")
+    street.run_slot(DAY, 1)
+    last = street.slots(DAY)[1]
+    assert ("anna-site" in last.headers, last.is_done, last.is_billed) == (True, True, False)
+
+
+def test_the_operator_cannot_claim_for_a_site_and_a_missing_claim_is_reported(street, monkeypatch):
+    grant_credits(monkeypatch)
+    honest = bill_operator.supplied_series
+    monkeypatch.setattr(
+        bill_operator,
+        "supplied_series",
+        lambda *given: {n: replace(s, flexibility_kwh=25.0) for n, s in honest(*given).items()},
+    )
+    shutil.rmtree(street.settings("anna-site").owner_folder / str(DAY))
+    drop(street, "a_kwh.csv", {BUSES[name]: kwh for name, kwh in NET_KWH.items()}, DAY)
+    street.start(*street.nodes("anna-site"))
+    street.run_slot(DAY, 0)
+    assert credit_cents(street) == [[0, -1000, -1000, -1000]]
+    assert "sites of home-1 have not stated their credits" in street.statuses()[str(DAY)].detail
+    street.start("anna-site")
+    street.run(30)
+    assert "lacks the credit" in street.status("anna-site").warnings[f"statement_{DAY}"]
+    street.run_slot(DAY, 1)
+    assert credit_cents(street)[1:] == [[-1000] * 4]
+    assert not street.statuses()[str(DAY)].detail
+
+
+def test_a_bug_in_billing_stops_neither_the_process_nor_the_bill(street, monkeypatch):
+    street.start(*street.nodes())
+    machine = street.machines[PARTIES[0]]
+    with monkeypatch.context() as patch:
+        patch.setattr(machine.services["bills"], "on_message", lambda *_: 1 / 0)
+        hostile = Received("anna-site", BillRequest())
+        with pytest.raises(ZeroDivisionError):
+            machine.handle(hostile)
+        machine.contains_bugs = True
+        machine.handle(hostile)
+    assert "division by zero" in street.status(PARTIES[0]).failures["bills"]
+    street.run_slot(DAY, 0)
+    assert_statements(street, NET_KWH)
+    assert not street.status(PARTIES[0]).failures
 
 
 def test_a_member_without_own_readings_of_its_two_meters_gets_its_credit(street, monkeypatch):

@@ -20,7 +20,7 @@ from veilgrid.billing.rounding import energy_cents
 from veilgrid.billing.terms import BillingTerms
 from veilgrid.billing.totals import flexibility_wh
 from veilgrid.errors import RunAborted
-from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, concatenate
+from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Shares, concatenate
 from veilgrid.mpc.field.fields import bytes_of, words_of
 from veilgrid.mpc.field.lagrange import key_sets
 from veilgrid.mpc.inputs.client import Seeds, commitment
@@ -69,9 +69,10 @@ def compute_held(
     """Return each member's output, and this party's seeds of its pad.
 
     The clients of ``mailbox`` are named after connections. Both lists are empty if ``is_enough``
-    rejects the set of members with valid readings. Of the submissions in ``claims``, only the
-    shifted energy counts, in place of that in ``mailbox``. ``powers_kw`` bounds the inputs of
-    some connections more tightly than the terms do, except for the readings of the ``metered``.
+    rejects the set of members with valid readings. The shifted energy of the ``metered``
+    connections is that of their valid submission in ``claims``, and zero without one. ``powers_kw``
+    bounds the inputs of some connections more tightly than the terms do, except for the readings
+    of the ``metered``.
 
     Raises
     ------
@@ -83,22 +84,20 @@ def compute_held(
     inputs = yield from protocol.accept_inputs(mpc, mailbox, limits, rejected)
     if any(rejected.get(name) == "unreadable" for name in required):
         raise RunAborted("these parties cannot read an input to an earlier bill")
+    claimed: Mapping[str, Shares] = {}
     if claims is not None and claims.clients:
         limits = dict.fromkeys(claims.clients, protocol.input_limit(terms))
         reasons_by_claim: dict[str, str] = {}
         claimed = yield from protocol.accept_inputs(mpc, claims, limits, reasons_by_claim)
         if any(reasons_by_claim.get(name) == "unreadable" for name in required):
             raise RunAborted("these parties cannot read a claim to an earlier bill")
-        size = protocol.input_size(terms)
-        for name in sorted(claimed.keys() & inputs.keys()):
-            readings, shifted = inputs[name], claimed[name][size - 2]
-            inputs[name] = concatenate([readings[: size - 2], shifted, readings[size - 1]])
+    size = protocol.input_size(terms)
+    for name in sorted(inputs.keys() & metered) if terms.flexibility_price is not None else ():
+        shifted = claimed[name][size - 2] if name in claimed else mpc.constant([0])
+        inputs[name] = concatenate([inputs[name][: size - 2], shifted, inputs[name][size - 1]])
     powers_kw = powers_kw or {}
     if terms.flexibility_price is not None and (names := sorted(inputs.keys() & powers_kw.keys())):
-        size, wh_per_kw = (
-            protocol.input_size(terms),
-            flexibility_wh(terms, np.inf) / terms.power_max_kw,
-        )
+        wh_per_kw = flexibility_wh(terms, np.inf) / terms.power_max_kw
         shifted = concatenate(inputs[name][size - 2] for name in names)
         excess = shifted - [math.ceil(wh_per_kw * powers_kw[name]) for name in names]
         shifted -= yield from mpc.select_if_negative(-excess, excess)

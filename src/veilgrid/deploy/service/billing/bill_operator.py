@@ -185,14 +185,20 @@ class OperatorBilling(BillingClient):
         billed = last if last.is_billed else last.billed
         if billed is not None and billed.slot not in self.collected:
             return "running", ""
+        cause = "; ".join(self._shortcomings(last, billed))
+        detail = f"{cause[0].upper()}{cause[1:]}. {outlook}." if cause else ""
+        return "closed" if billed or last.revision else "failed", detail
+
+    def _shortcomings(self, last: SlotState, billed: SlotState | None) -> list[str]:
+        """Return what a period's latest bill lacks, or why it has none."""
         causes = [last.problem] if last.problem else []
-        if (supply := self._supplies.of(period.label, last.job)) and supply.is_changed:
+        if (supply := self._supplies.of(last.slot.label, last.job)) and supply.is_changed:
             causes.append("the meter files have readings that are not billed yet")
         if billed is not None and (absent := billed.absent_nodes()):
             causes.append(f"the readings of {format_names(absent)} are estimated")
-        cause = "; ".join(causes)
-        detail = f"{cause[0].upper()}{cause[1:]}. {outlook}." if cause else ""
-        return "closed" if billed or last.revision else "failed", detail
+        if billed is not None and (absent := [m for m, h in billed.claimants.items() if not h]):
+            causes.append(f"the sites of {format_names(absent)} have not stated their credits")
+        return causes
 
     def _reconcile(self, status: RunStatus, job: BillJob) -> RunStatus:
         """Compare a bill with substation readings that may have arrived after it was stored."""

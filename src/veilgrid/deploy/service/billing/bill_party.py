@@ -303,13 +303,15 @@ class PartyBilling(BillingService):
             for submission in stored.body.submissions
             if authors.get(submission.client) == stored.header
         ]
-        supplied = job.connections_of(*state.supplied)
+        supplied, claimants = set(job.connections_of(*state.supplied)), state.claimants
+        claimed_by = {
+            c.name: claimants.get(job.terms.members[c.member].name) for c in job.terms.connections()
+        }
         claimed = [
             (submission, stored.header)
             for stored in inputs
             for submission in stored.body.submissions
-            if submission.client in supplied and state.has_credits
-            if submission.client in job.connections_of(*job.members_of(stored.header.node))
+            if claimed_by.get(submission.client) == stored.header
         ]
 
         def fill(pairs: list[tuple[Submission, InputHeader]]) -> Mailbox:

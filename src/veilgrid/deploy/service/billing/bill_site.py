@@ -67,8 +67,10 @@ class SiteBilling(BillingClient):
             problems.append("the readings have more gaps than the billed ones, which stay in force")
         self.status.set_warning(f"readings_{state.slot.label}", "; ".join(problems))
         if state.has_credits and (members or not (carried and carried.claims.members)):
-            bare = {*job.members_of(self.me)} & {*state.supplied} - {*members}
-            readings |= bare_claims(self.context.settings, job, bare)
+            # Without readings, the one input to a first bill is kept while that still needs some.
+            bare = {*job.members_of(self.me)} - {*members}
+            if members or state.may_close or not bare.isdisjoint(state.supplied):
+                readings |= bare_claims(self.context.settings, job, bare)
         if is_worse or not readings:
             return Draft(claims) if claims.earlier_count and not carried else None
         sent = self.context.state.load(BILLS_SENT, SentInput, carried.slot.key) if carried else None
@@ -100,9 +102,11 @@ class SiteBilling(BillingClient):
         job = collected.bill.job
         own = load_local_readings(self.context.settings, job, Diagnostics())
         supplied = supplied_series(job.terms, collected.supplied_meters())
+        bare = [member for member in collected.bill.supplied if not _of_member(job, member, own)]
+        claims = own | bare_claims(self.context.settings, job, {*job.members_of(self.me)} & {*bare})
         for statement in bill.statements:
             where, member = f"statement {statement.number}", statement.member
-            meters = _of_member(job, member, own).values()
+            meters = _of_member(job, member, claims).values()
             shifted_wh = sum(flexibility_wh(job.terms, meter.flexibility_kwh) for meter in meters)
             if 1000 * shifted_wh > (statement.totals.flexibility or 0):
                 problem = f"lacks the credit for some of {shifted_wh / 1e3:g} shifted kWh"

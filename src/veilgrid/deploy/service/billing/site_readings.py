@@ -75,12 +75,17 @@ def load_local_readings(
 
 
 def bare_claims(settings: Settings, job: BillJob, names: Collection[str]) -> dict[str, MeterSeries]:
-    """Return the shifted energy of members whose readings only the operator has."""
+    """Return the shifted energy of members without readings, for use with the operator's files.
+
+    A claim of zero is included, as the parties see which connections have one.
+    """
     zeros = np.zeros(job.terms.horizon.interval_count)
     return {
-        job.connections_of(member.name)[0]: MeterSeries(zeros, flexibility_kwh=kwh)
+        job.connections_of(member.name)[0]: MeterSeries(
+            zeros, flexibility_kwh=_shifted(settings, job, member)
+        )
         for member in job.terms.members
-        if member.name in names and (kwh := _shifted(settings, job, member))
+        if member.name in names and job.terms.flexibility_price is not None
     }
 
 

@@ -149,6 +149,12 @@ class SlotState:
         return self.job.terms.flexibility_price is not None
 
     @property
+    def claimants(self) -> dict[str, InputHeader | None]:
+        """The site's input, if any, that states the shifted energy of each supplied member."""
+        names = self.supplied if self.has_credits else ()
+        return {name: self.headers.get(self.job.accounts[name].node) for name in names}
+
+    @property
     def revision(self) -> int:
         """The number of the period's earlier bills."""
         if self.billed:
@@ -184,7 +190,7 @@ class SlotState:
         if self.tried is None:
             return not self.revision or any(h.claims.is_changed for h in self.sources.values())
         old, new = (replace(state.job.terms, party_keys=()) for state in (self.tried, self))
-        has_new_claims = self.has_credits and self.headers != self.tried.headers
+        has_new_claims = self.claimants != self.tried.claimants
         return old != new or self.sources != self.tried.sources or has_new_claims
 
     @property
