@@ -12,11 +12,14 @@ from tests.support.connector_mocks import Clock, HomeAssistantMock
 from tests.support.web_client import TOKEN, Browser, application
 from veilgrid.control.flexibility.terms import DURATIONS_S
 from veilgrid.deploy.connectors.connection import load_connection
-from veilgrid.deploy.log.folder import log_id
+from veilgrid.deploy.log.folder import export, log_id
+from veilgrid.deploy.members.admission import Admission, install_admission
 from veilgrid.deploy.members.descriptions import community_id
 from veilgrid.deploy.members.host import Host
 from veilgrid.deploy.service.flexibility.status import FirmStatement, OperatorView
+from veilgrid.deploy.service.founding import founding_record
 from veilgrid.deploy.state import FLEXIBILITY
+from veilgrid.errors import SetupError
 from veilgrid.secret import Secret
 from veilgrid.web.app import create_home_app
 from veilgrid.web.middleware import Token
@@ -134,6 +137,21 @@ def check_second_approval(community, member: Browser) -> None:
     assert "You take part from" in text(member.get("/member"))
     assert "planned without you" not in text(member.get("/member"))
     assert member.get("/api/member").json()["status"] == "left_out"
+
+
+@pytest.mark.parametrize("with_founding", [False, True])
+def test_only_the_log_with_the_previewed_id_is_installed(community, tmp_path, with_founding):
+    """The operator proves the real ID by a founding record, and adds a log of its own."""
+    real = Host.open(community.dso).main
+    with ChangingCommunity.copy(create_hosts(tmp_path / "made"), tmp_path / "made-up") as other:
+        other.world.run(10)
+        made_up = export(Host.open(other.dso).main)
+    founding = founding_record(real) if with_founding else None
+    admission = Admission(log_id=log_id(real), log=made_up, founding=founding)
+    (folder := tmp_path / "home").mkdir()
+    with pytest.raises(SetupError, match="both a log" if with_founding else "another community"):
+        install_admission(folder, admission)
+    assert not list(folder.iterdir())
 
 
 def test_a_member_sees_a_coming_change_of_the_rules(community):

@@ -92,6 +92,8 @@ class Admission(msgspec.Struct, frozen=True, kw_only=True, tag=True):
         """Return the state that it proves, or raise a `SetupError`."""
         if self.founding is None:
             return log_folder.verify_export(self.log, self.log_id)
+        if self.log:  # It would be installed without having been verified.
+            raise SetupError("the bundle has both a log and a first charter; nothing was installed")
         state = enact(_unfounded(self.founding), self.founding, ())
         if not isinstance(state, LogState):
             raise SetupError(f"the community's first charter is not acceptable: {state}")

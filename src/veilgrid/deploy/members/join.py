@@ -38,6 +38,7 @@ class Preview(NamedTuple):
     join_approvals: int
     trust_notice: str
     state: LogState
+    is_founded: bool
 
 
 class Joined(NamedTuple):
@@ -64,6 +65,7 @@ def preview_invitation(invitation: MemberInvitation) -> Preview:
         join_approvals=charter.deployment.join_approvals,
         trust_notice=trust_notice(state, state.next_open_day),
         state=state,
+        is_founded=admission.founding is None,
     )
 
 
