@@ -577,3 +577,14 @@ def test_an_inconsistent_declaration_is_rejected(change: dict[str, list[int]]) -
     assert declared_shape(site, 24).variable_count
     with pytest.raises(ValueError, match=r"declaration|exceeds"):
         declared_shape(msgspec.structs.replace(site, arrays=site.arrays | change), 24)
+
+
+def test_the_operator_cannot_change_planned_prices_by_completing_the_day(community):
+    community.begin(NEXT)
+    partial = Submit(reading_topic(NEXT, "buy"), encoded(*[250.0] * 23, None))
+    assert community.log.execute("operator", partial) is None
+    community.close_gate(NEXT, EVERYBODY[1:])
+    final = Submit(price_topic(NEXT.day, "buy"), encoded(*[900.0] * 24))
+    assert community.log.execute("operator", final) is None
+    community.open(LATER, SITES)
+    assert prices_of(community.log.state, NEXT, "buy").values.tolist() == [250.0] * 23 + [900.0]

@@ -134,15 +134,17 @@ def known_prices(
 ) -> tuple[Floats, Reading | None]:
     """Return a day's prices with NaN for gaps, and the last reading that has contributed.
 
-    Feeds drop the hours that have passed, so the readings of all runs of the day are combined.
+    Feeds drop the hours that have passed, so the readings of all runs of the day are combined. A
+    later one only fills gaps: nobody may change a price for which members have planned.
     """
     horizon = day_terms(state, day).horizon
     values, last = np.full(horizon.interval_count, np.nan), None
     topics = [reading_topic(run, quantity) for run in runs_of(state, day)]
-    for topic in (*topics, price_topic(day, quantity)):
+    decided = [t for t in (*topics, price_topic(day, quantity)) if t.key in state.decisions]
+    for topic in sorted(decided, key=lambda topic: state.decisions[topic.key].position):
         if (reading := decode_reading(state.decided(topic, at), quantity, horizon)) is not None:
             new, last = np.array(reading.values or values, dtype=float), reading
-            values = np.where(np.isnan(new), values, new)
+            values = np.where(np.isnan(values), new, values)
     return values, last
 
 
