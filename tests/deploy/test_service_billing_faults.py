@@ -574,6 +574,24 @@ def test_a_claim_counts_when_the_files_arrive_after_its_site_has_gone(street, mo
     assert credit_cents(street) == [[0, -1000, -1000, -1000], [-1000] * 4]
 
 
+@pytest.mark.parametrize(("index", "delay_s"), [(0, 30), (2, 200)])
+def test_a_claim_leaves_time_for_readings_that_are_late(street, monkeypatch, index, delay_s):
+    grant_credits(monkeypatch)
+    shutil.rmtree(street.settings("anna-site").owner_folder / str(DAY))
+    street.start(*street.nodes("anna-site"))
+    for earlier in range(index):
+        street.run_slot(DAY, earlier)
+        street.now_s += OFFLINE_WAIT_S
+        street.run(SLOT_S)
+    street.now_s = street.period(DAY).due_s(index)
+    street.start("anna-site")
+    street.run(delay_s)
+    street.write_readings("anna", DAY, NET_KWH["anna"])
+    street.run(SLOT_S)
+    statement = street.bills(DAY)[-1].statements[0]
+    assert (statement.missing, statement.cents("flexibility")) == ("", -1000)
+
+
 def test_a_claim_without_any_readings_causes_no_correction(street, monkeypatch):
     grant_credits(monkeypatch)
     shutil.rmtree(street.settings("anna-site").owner_folder / str(DAY))
@@ -583,6 +601,7 @@ def test_a_claim_without_any_readings_causes_no_correction(street, monkeypatch):
     street.run_slot(DAY, 1)
     last = street.slots(DAY)[1]
     assert ("anna-site" in last.headers, last.is_done, last.is_billed) == (True, True, False)
+    assert "a credit needs readings" in street.status("anna-site").warnings[f"statement_{DAY}"]
 
 
 def test_the_operator_cannot_claim_for_a_site_and_a_missing_claim_is_reported(street, monkeypatch):

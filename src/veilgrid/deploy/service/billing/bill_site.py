@@ -17,7 +17,7 @@ from veilgrid.deploy.service.billing.bill_client import (
     SentInput,
     readings_digest,
 )
-from veilgrid.deploy.service.billing.bill_messages import BillJob, Claims
+from veilgrid.deploy.service.billing.bill_messages import SLOT_COUNT, BillJob, BillSlot, Claims
 from veilgrid.deploy.service.billing.bills import READINGS_SUFFIX, BillStore, CollectedBill
 from veilgrid.deploy.service.billing.site_readings import (
     bare_claims,
@@ -44,6 +44,7 @@ class SiteBilling(BillingClient):
     ) -> None:
         super().__init__(context, archive)
         self._save_history = save_history
+        self._waiting_s: dict[BillSlot, float] = {}
 
     def _draft(self, state: SlotState, closed: list[Bill]) -> Draft | None:
         """Return the readings, unless they are billed already or would lose some that are."""
@@ -67,9 +68,8 @@ class SiteBilling(BillingClient):
             problems.append("the readings have more gaps than the billed ones, which stay in force")
         self.status.set_warning(f"readings_{state.slot.label}", "; ".join(problems))
         if state.has_credits and (members or not (carried and carried.claims.members)):
-            # Without readings, the one input to a first bill is kept while that still needs some.
             bare = {*job.members_of(self.me)} - {*members}
-            if members or state.may_close or not bare.isdisjoint(state.supplied):
+            if members or not bare.isdisjoint(state.supplied) or self._has_waited(state):
                 readings |= bare_claims(self.context.settings, job, bare)
         if is_worse or not readings:
             return Draft(claims) if claims.earlier_count and not carried else None
@@ -81,6 +81,16 @@ class SiteBilling(BillingClient):
         if carried and (carried.claims.members or not members) and not is_changed:
             return None
         return Draft(replace(claims, members=tuple(members), is_changed=is_changed), readings)
+
+    def _has_waited(self, state: SlotState) -> bool:
+        """Return whether to spend the slot's one input on a claim that only later files can use.
+
+        Until then, and throughout the last slot, it is kept for readings that may still come.
+        """
+        if not state.may_close or state.slot.index == SLOT_COUNT - 1:
+            return False
+        now_s = self.context.clock()
+        return now_s >= self._waiting_s.setdefault(state.slot, now_s) + self.window_s / 2
 
     def _store(self, collected: CollectedBill, closed: list[Bill]) -> None:
         terms = collected.bill.job.terms
@@ -102,15 +112,18 @@ class SiteBilling(BillingClient):
         job = collected.bill.job
         own = load_local_readings(self.context.settings, job, Diagnostics())
         supplied = supplied_series(job.terms, collected.supplied_meters())
-        bare = [member for member in collected.bill.supplied if not _of_member(job, member, own)]
-        claims = own | bare_claims(self.context.settings, job, {*job.members_of(self.me)} & {*bare})
+        bare = [member for member in job.members_of(self.me) if not _of_member(job, member, own)]
+        claims = own | bare_claims(self.context.settings, job, bare)
         for statement in bill.statements:
             where, member = f"statement {statement.number}", statement.member
             meters = _of_member(job, member, claims).values()
             shifted_wh = sum(flexibility_wh(job.terms, meter.flexibility_kwh) for meter in meters)
             if 1000 * shifted_wh > (statement.totals.flexibility or 0):
                 problem = f"lacks the credit for some of {shifted_wh / 1e3:g} shifted kWh"
-                yield Finding(where, problem, "keep this process running for the next correction")
+                advice = "keep this process running for the next correction"
+                yield Finding(
+                    where, problem, "a credit needs readings" if statement.missing else advice
+                )
             if member in collected.bill.supplied:
                 if not _of_member(job, member, supplied) or _differences(job, statement, supplied):
                     problem = "is billed from the operator's readings, but none came that give it"
