@@ -230,6 +230,10 @@ class Street:
     def log(self, node: str) -> str:
         return (self.folder / f"{node}.log").read_text()
 
+    def control_mode(self, name: str) -> str:
+        changes = self.log(f"{name}-site").split(f"the control mode of {BUSES[name]} is now ")
+        return changes[-1].split()[0] if changes[1:] else ""
+
     def start(self, *nodes: str) -> None:
         for node in nodes:
             config = self.host(node) / "nodes" / f"{node}.toml"
@@ -451,7 +455,9 @@ class Street:
         devices = [device for name in names for device in self.homes[name].household.appliances]
         counts = {self.setpoints.get(device, {}).get("contributors") for device in devices}
         self.live_hours += len(names) in counts
-        self.local_hours += counts == {None}
+        # A device that is left to its own control is not told the number of contributors.
+        modes = {self.control_mode(name) for name in names}
+        self.local_hours += counts == {None} and modes == {"live"}
         for name in self.programme.members(number):
             self.homes[name].obey(self.setpoints if name in names else {})
         for time_s in np.arange(start_s, start_s + 3600, _QUARTER_S).tolist():
@@ -591,12 +597,12 @@ class Street:
         count = self.programme.count
         self.check_plans(0)
         for number in range(count):
-            began, live_hours = time.monotonic(), self.live_hours
+            began, followed = time.monotonic(), self.live_hours + self.local_hours
             self.run_day(number)
             print(
                 f"{self.day(number)}: {len(self.programme.members(number))} members, "
                 f"{'with' if self.has_operator else 'no'} operator, "
-                f"{self.live_hours - live_hours} signals followed by all, "
+                f"{self.live_hours + self.local_hours - followed} signals followed by all, "
                 f"{self.metered_cost(number):.2f} EUR, {time.monotonic() - began:.0f} s",
                 flush=True,
             )
@@ -696,11 +702,12 @@ def main(count: int, folder: Path) -> None:
     print(
         "the operator and its party are replaced, and a day that needs the new party is planned\n"
         f"{len(waits_s)} signals, {len(street.missed)} missed: median {np.median(waits_s):.1f} s; "
-        f"in {street.local_hours} hours all devices were left to their own control\n"
+        f"{street.local_hours} signals left all devices to their own control\n"
         f"{usage.ru_utime + usage.ru_stime:.0f} CPU s; a member's process had at most "
         f"{max(members_mb, default=np.nan):.0f} MB resident"
     )
-    assert street.live_hours >= 0.9 * count, street.missed
+    assert street.live_hours + street.local_hours >= 0.9 * count, street.missed
+    assert street.live_hours > street.local_hours
 
 
 if __name__ == "__main__":
