@@ -29,6 +29,7 @@ from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.flexibility.openadr import OpenAdrServer
 from veilgrid.deploy.service.flexibility.requests import make_request, submission_of, timeline_at
 from veilgrid.deploy.service.flexibility.site import shifted_kwh
+from veilgrid.deploy.service.flexibility.slots import unrecorded_requests
 from veilgrid.deploy.service.flexibility.status import flexibility_status
 from veilgrid.deploy.service.operator import operator_machine
 from veilgrid.deploy.service.party import party_machine
@@ -77,9 +78,10 @@ class Site(FixedInputs):
 
     def offer_mw(self):
         request = request_at(self.requests, self.clock())
-        return offer_mw(self.demand_kw, RANGE_KW) * (
-            1.0 - request.start_s % 3600 / 3600 if request else 1.0
-        )
+        offer = offer_mw(self.demand_kw, RANGE_KW)
+        if request and request.start_s // 3600 == self.clock() // 3600:
+            offer[:-1] *= 1.0 - request.start_s % 3600 / 3600
+        return offer
 
     def on_signal(self, position, _contributors):
         self.kw = self.power_at(position)
@@ -392,3 +394,42 @@ def test_the_openadr_server_gets_the_statement_and_the_shortfall(linked):
         schema = {"allOf": [components["schemas"]["reportRequest"]], "components": components}
         for report in vtn.reports:
             jsonschema.Draft4Validator(schema).validate(report)
+
+
+@pytest.mark.parametrize("silent_from_s", [0, 120])
+def test_a_request_late_in_an_interval_does_not_magnify_a_silent_member(silent_from_s):
+    """The curves then cover a twelfth of the hour, and a held demand has to count likewise."""
+    street, shortfalls_kw = Street(), []
+
+    def watch(_, send):
+        if send.to == "operator" and isinstance(send.message, SlotResult):
+            shortfalls_kw.append(send.message.shortfall_kw)
+        return send
+
+    street.tamper = watch
+    street.now_s += 53 * 60
+    street.start(*street.parties, *street.sites, "operator")
+    street.run(80)
+    street.request(import_max=-20.0, minutes=20)
+    street.run(silent_from_s)
+    del street.machines["dora"]
+    street.run(520 - silent_from_s)
+    # All can shed to 31 - 5 * 4 kW. Without its 4 kW of range, dora fades from 8 kW by 2 kW.
+    reported_kw = [kw for kw in shortfalls_kw if kw]
+    assert max(reported_kw) <= 20 + 11 + 4 + 1
+    assert reported_kw[-1] >= 20 + 11 + 4 - 3
+
+
+def test_overlapping_requests_reveal_no_more_sums_than_the_log_records():
+    street = Street()
+    start_s = street.now_s + 70
+    requests = [Request("long", start_s, start_s + 4 * 3600, 16.0)]
+    requests += [
+        Request("short", t, t + 300, 16.0) for t in (start_s + 300 + 600 * np.arange(23)).tolist()
+    ]
+    for request in requests:
+        assert street.log.execute("operator", submission_of(street.log.state, request)) is None
+    street.run(12)
+    parts = timeline_at(street.log.state, start_s)
+    assert len(parts) == 47
+    assert unrecorded_requests(street.machines["operator"].context, start_s) == parts[:24]

@@ -339,13 +339,16 @@ class Operation:
         if request is not None:
             limits = signal_limits(request, limits_kw, len(signal.roster), start_s, day.interval_s)
             limits_kw, share = limits[:2], limits.share
-        offers = {bus: np.full(OFFER_LENGTH, share * kw[t]) for bus, kw in day.passive_kw.items()}
+        shape = np.append(np.full(OFFER_LENGTH - 1, share), 1.0)
+        offers = {bus: shape * kw[t] for bus, kw in day.passive_kw.items()}
         members = {bus: own for bus, own in self.controllers.items() if bus in signal.roster}
         offers |= {bus: self._offer(bus, now_s) for bus in members}
         forecasts = self._audit.forecasts.items()
-        signal.forecasts = {b: share * kw[t % len(kw)] for b, kw in forecasts if b in members}
+        signal.forecasts = {b: kw[t % len(kw)] for b, kw in forecasts if b in members}
         remaining = 0.0 if self._hardware.is_ideal else 1.0 - (now_s - start_s) / day.interval_s
-        position = signal.step(offers, *limits_kw, remaining=remaining, elapsed_s=next_s - now_s)
+        position = signal.step(
+            offers, *limits_kw, remaining=remaining, elapsed_s=next_s - now_s, share=share
+        )
         if self.timeline:
             self.availability.observe(now_s, [*map(str, offers)], has_signal=position is not None)
         if position is None:

@@ -32,7 +32,10 @@ MIDWAY_KNOTS: Final = np.array([4, 6, 8])
 CURVE_LENGTH: Final = len(STEP_KNOTS) + len(MIDWAY_KNOTS)
 
 OFFER_LENGTH: Final = CURVE_LENGTH + 1
-"""An offer is a demand curve, followed by the net demand that the site's meter expects."""
+"""An offer is a demand curve, followed by the net demand that the site's meter expects.
+
+The curve leaves out the energy before the start of a request. The last element is always a mean
+over the whole interval, because it is held for later slots."""
 
 BUY_STEP: Final = 3
 SURPLUS_STEP: Final = 6

@@ -62,8 +62,9 @@ class SignalQuery:
         See :meth:`~veilgrid.control.signal.SignalRules.noise_step`.
     replaced_count_max, forecast_index
         How many members may count by a forecast, and the present element of a forecast.
-    forecast_share
-        The part of the interval that the offers cover, which is less if a request began in it.
+    share
+        The part of the interval that the curves cover, which is less if a request began in it.
+        It scales the forecasts and the expected demands, which are means over the whole interval.
     shortfall_step
         During a request, the step to which an excess over the limits is rounded up and revealed.
     """
@@ -77,7 +78,7 @@ class SignalQuery:
     export_max: float
     replaced_count_max: int = 0
     forecast_index: int = 0
-    forecast_share: float = 1.0
+    share: float = 1.0
     sample_probability: float = 0.0
     shortfall_step: float = 0.0
 
@@ -176,16 +177,19 @@ def compute_signal(
     for name, shares in vectors.items():
         weight = weights.get(name.removeprefix(FORECAST), 0)
         if name.startswith(FORECAST):
-            weight = round(query.forecast_share * (FADE_S - weight))
+            weight = FADE_S - weight
+        if name not in agreed and substation is not None:
+            continue  # The meter sees the silent members as they are.
+        weight = weight if name in agreed else round(query.share * weight)
         # A held member's vector has one element, which is added to all of the total's.
         by_weight[weight].append(shares if name in agreed else shares.repeat(OFFER_LENGTH))
-    total = mpc.constant([0])
+    curve = mpc.constant([0]) if substation is None else substation * round(query.share * FADE_S)
     for weight, offers in by_weight.items():
         by_element = np.arange(len(offers) * OFFER_LENGTH).reshape(len(offers), -1).T.ravel()
-        total = total + concatenate(offers)[by_element].sum(len(offers)) * weight
-    curve = total[:CURVE_LENGTH]
-    if substation is not None:
-        curve = curve + (substation * FADE_S - total[CURVE_LENGTH])
+        total = concatenate(offers)[by_element].sum(len(offers))
+        curve = curve + total[:CURVE_LENGTH] * weight
+        if substation is not None:
+            curve = curve - total[CURVE_LENGTH] * round(query.share * weight)
     noise = yield from _draw_noise(mpc, query.noise_step * _SCALE)
     position = yield from _open_position(mpc, curve + noise, query)
     shortfall_steps = yield from _open_shortfall(mpc, curve + noise, position, query)

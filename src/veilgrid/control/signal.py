@@ -132,6 +132,7 @@ class LiveSignal(Generic[Member]):
         remaining: float = 0.0,
         elapsed_s: float | None = None,
         substation: float | None = None,
+        share: float = 1.0,
     ) -> float | None:
         """Return the position of one slot, or None if too few offers are fresh.
 
@@ -149,6 +150,8 @@ class LiveSignal(Generic[Member]):
             The time since the previous step, if it is not one period.
         substation
             The mean net demand that a live meter at the substation expects in this interval.
+        share
+            The part of the interval that the curves cover, which is less if a request began in it.
         """
         rules, forecasts, connections = self.rules, self.forecasts, self.connections
         fresh = [
@@ -176,6 +179,7 @@ class LiveSignal(Generic[Member]):
             shift = (sum(held) + sum(replaced)) / FADE_S
         else:  # The meter sees the silent members as they are.
             shift = substation - total[CURVE_LENGTH]
+        shift *= share
         shift += round(self._generator.normal(0.0, NOISE_STEPS)) * rules.noise_step(remaining)
         self.curve = total[:CURVE_LENGTH] + shift
         position = clearing_position(self.curve, import_max, export_max)

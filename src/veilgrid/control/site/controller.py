@@ -13,7 +13,7 @@ from typing import Final, Literal
 
 import numpy as np
 
-from veilgrid.control.clearing import BUY_POSITION, OFFER_LENGTH, SELL_POSITION
+from veilgrid.control.clearing import BUY_POSITION, CURVE_LENGTH, OFFER_LENGTH, SELL_POSITION
 from veilgrid.control.flexibility.terms import DURATIONS_S, Headroom
 from veilgrid.control.signal import PERIOD_S
 from veilgrid.control.site.device import DeviceMemory, DeviceState
@@ -164,12 +164,14 @@ class SiteController:
             forecast = float(self._forecast[self._t])
             if self.meter_check.fault is not None:
                 forecast = self._expectation.demand_kw(now_s, self._devices.values())
-            return np.full(OFFER_LENGTH, forecast - self.flexibility.offset_kw(forecast))
-        demands = [expected] * OFFER_LENGTH
+            curve = np.full(CURVE_LENGTH, forecast - self.flexibility.offset_kw(forecast))
+            return np.append(curve, forecast)
+        demands = np.full(OFFER_LENGTH, expected)
         if self._interval is not None:
             self._offered = self._live_curve(day, self._interval, now_s)
             demands[:-1] = self._offered.demands
-        return np.asarray(np.array(demands) - self.flexibility.offset_kw())
+        demands[:-1] -= self.flexibility.offset_kw()
+        return demands
 
     def headroom(self, now_s: float, start_s: float) -> list[Headroom]:
         """Return what the site can hold for each duration from a time on, which is soon.

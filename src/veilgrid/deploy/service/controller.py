@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 
 from veilgrid.control.day_ahead import SiteSchedule
-from veilgrid.control.flexibility.terms import Request, request_at
+from veilgrid.control.flexibility.terms import Request
 from veilgrid.control.policy import DAY_AHEAD_ROWS
 from veilgrid.control.site.controller import SiteController
 from veilgrid.control.site.device import DeviceMemory
@@ -107,7 +107,7 @@ class Controller:
         self._measurements: dict[str, GridMeasurement] = {}
         self._device_measurements: dict[str, DeviceMeasurements] = {}
         self._wishes, self._wished = dict[str, Wishes](), dict[str, _Wished]()
-        self._substation, self._before_request = IntervalMeter(), (math.nan, 0.0)
+        self._substation = IntervalMeter()
         self._position = 0.0
         self.requests: Sequence[Request] = ()
         self._memory: _Memory | None = None
@@ -215,22 +215,13 @@ class Controller:
         return np.sum(offers, axis=0) / 1e3 if offers else None
 
     def substation_mw(self) -> float | None:
-        """Return the interval's mean import that a live meter at the substation expects.
-
-        Like an offer, it leaves out the energy before the start of a request.
-        """
+        """Return the interval's mean import that a live meter at the substation expects."""
         with self._lock:
             if (day := self._day_at(now_s := self._clock())) is None:
                 return None
             interval_s = 3600.0 * day.interval_hours
             start_s = now_s - (now_s - day.start_s) % interval_s
-            meter, request = self._substation, request_at(self.requests, now_s)
-            expected_kw = meter.expected_kw(now_s, start_s, interval_s)
-            if expected_kw is not None and request is not None and request.start_s > start_s:
-                if self._before_request[0] != request.start_s:
-                    before_kws = meter.energy_kws - meter.power_kw * (now_s - request.start_s)
-                    self._before_request = request.start_s, before_kws / interval_s
-                expected_kw -= self._before_request[1]
+            expected_kw = self._substation.expected_kw(now_s, start_s, interval_s)
         return None if expected_kw is None else expected_kw / 1e3
 
     def on_signal(self, position: float, contributors: int) -> None:

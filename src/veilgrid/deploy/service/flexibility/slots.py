@@ -2,10 +2,12 @@
 
 import math
 from dataclasses import dataclass
+from itertools import groupby, islice
 from typing import Final
 
 from veilgrid.control.flexibility.firm import FlexibilityQuery
 from veilgrid.control.flexibility.terms import LEAD_S, QUARTER_S, Request
+from veilgrid.deploy.log.records import TOPIC_RULES
 from veilgrid.deploy.service.flexibility.requests import (
     DURATION_MIN_S,
     record_topic,
@@ -54,13 +56,18 @@ def next_quarter(now_s: float) -> int:
 
 
 def unrecorded_requests(context: Context, now_s: float) -> list[Request]:
-    """Return the requests that have not ended, or whose record can still be computed."""
-    state = context.log.state
+    """Return the requests that have not ended, or whose record can still be computed.
+
+    Overlaps can cut a day's requests into more parts than the log records. The further ones reveal
+    no sums.
+    """
+    state, count_max = context.log.state, TOPIC_RULES["activation"].slots_max
+    parts = (r for r in timeline_at(state, now_s) if r.end_s - r.start_s >= DURATION_MIN_S)
     return [
         request
-        for request in timeline_at(state, now_s)
-        if request.end_s - request.start_s >= DURATION_MIN_S
-        and now_s < request.end_s + RECORD_WINDOW_S
+        for _, of_day in groupby(parts, lambda part: state.day_at(part.start_s))
+        for request in islice(of_day, count_max)
+        if now_s < request.end_s + RECORD_WINDOW_S
         and state.decided(record_topic(state, request)) is None
     ]
 

@@ -202,7 +202,7 @@ class Schedule:
             needed=needed,
             replaced_count_max=replaced_count_max(len(independent), needed),
             forecast_index=int(time_s // FORECAST_STEP_S) % FORECAST_LENGTH,
-            forecast_share=share,
+            share=share,
             # Offers that cover a part of an interval cannot be compared with its readings.
             sample_probability=self.period_s / SAMPLE_PERIOD_S if is_compared else 0.0,
             shortfall_step=share * held.resolution_kw / 1e3 if held else 0.0,
