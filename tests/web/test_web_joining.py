@@ -4,6 +4,7 @@ import re
 import time
 from html import unescape
 
+import msgspec
 import pytest
 
 from tests.support.changing_community import ChangingCommunity, create_hosts
@@ -13,9 +14,12 @@ from tests.support.web_client import TOKEN, Browser, application
 from veilgrid.control.flexibility.terms import DURATIONS_S
 from veilgrid.deploy.connectors.connection import load_connection
 from veilgrid.deploy.log.folder import export, log_id
-from veilgrid.deploy.members.admission import Admission, install_admission
+from veilgrid.deploy.members import join
+from veilgrid.deploy.members.admission import Admission, install_admission, make_admission
 from veilgrid.deploy.members.descriptions import community_id
 from veilgrid.deploy.members.host import Host
+from veilgrid.deploy.members.invitations import decode_invitation, encode_invitation
+from veilgrid.deploy.members.port import Response
 from veilgrid.deploy.service.flexibility.status import FirmStatement, OperatorView
 from veilgrid.deploy.service.founding import founding_record
 from veilgrid.deploy.state import FLEXIBILITY
@@ -152,6 +156,29 @@ def test_only_the_log_with_the_previewed_id_is_installed(community, tmp_path, wi
     with pytest.raises(SetupError, match="both a log" if with_founding else "another community"):
         install_admission(folder, admission)
     assert not list(folder.iterdir())
+
+
+def test_an_invitation_without_an_id_leads_only_to_the_previewed_log(
+    community, tmp_path, monkeypatch
+):
+    """The operator answers the preview with the real log, and the join with one of its own."""
+    real = Response(b"", make_admission(Host.open(community.dso), None))
+    (folder := tmp_path / "home").mkdir()
+    member = Browser(create_home_app(Home(folder=folder, token=Token(Secret(TOKEN)), options=())))
+    member.log_in()
+    with ChangingCommunity.copy(create_hosts(tmp_path / "made"), tmp_path / "made-up") as other:
+        other.world.run(10)
+        issued = dashboard(other.dso).submit("/administration", action="invite", bus="home-2")
+        (token,) = re.findall(r"vg1_[\w-]+", issued.text)
+        unbound = msgspec.structs.replace(decode_invitation(token), log_id=b"")
+        with monkeypatch.context() as patch:
+            patch.setattr(join, "call_operator", lambda *_: real)
+            page = member.submit("/join", action="preview", invitation=encode_invitation(unbound))
+        (shown,) = re.findall(r'name="community" value="(\w+)"', page.text)
+        assert "another community" in text(
+            member.submit("/join", action="join", community=shown), 422
+        )
+    assert not (folder / "deployment.toml").exists()
 
 
 def test_a_member_sees_a_coming_change_of_the_rules(community):

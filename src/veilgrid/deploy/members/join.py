@@ -28,8 +28,12 @@ from veilgrid.signature import Signer
 
 
 class Preview(NamedTuple):
-    """The community to which an invitation leads, according to its verified log."""
+    """The community to which an invitation leads, according to its verified log.
 
+    ``invitation`` is bound to this log, also if the original has named none.
+    """
+
+    invitation: MemberInvitation
     community: str
     community_id: str
     name: str
@@ -57,6 +61,7 @@ def preview_invitation(invitation: MemberInvitation) -> Preview:
     state = (admission := _request(invitation, "preview", b"")).verify()
     charter = state.charter_on(state.next_open_day)
     return Preview(
+        invitation=msgspec.structs.replace(invitation, log_id=admission.log_id),
         community=charter.deployment.name,
         community_id=community_id(admission.log_id),
         name=invitation.name,

@@ -111,11 +111,11 @@ def _site(request: Request) -> Settings:
 def _join(request: Request, home: Home, form: FormData) -> Response:
     if text_of(form, "action") != "join" or home.invitation is None:
         home.invitation = None
-        invitation = _find_invitation(text_of(form, "invitation"))
-        preview, home.invitation = preview_invitation(invitation), invitation
+        preview = preview_invitation(_find_invitation(text_of(form, "invitation")))
+        home.invitation = preview.invitation
         risks = risky_rules(preview.state.charters[-1].charter.deployment)
         return _render(request, "parties", preview=preview, risks=risks, fingerprint=fingerprint)
-    if text_of(form, "community") != home.invitation.operator_key.hex():
+    if text_of(form, "community") != home.invitation.log_id.hex():
         raise InputError([Finding("", "Another invitation has been pasted since. Start again.")])
     nodes = [entry.node for entry in join_with_invitation(home.folder, home.invitation).entries]
     write_services(home.folder, nodes, home.folder.absolute(), home.options)
@@ -198,7 +198,7 @@ def _render(request: Request, step: str, **context: Any) -> Response:
     defaults = {
         "step": step,
         "suggested_url": home.home_assistant_url,
-        "community": home.invitation.operator_key.hex() if home.invitation else "",
+        "community": home.invitation.log_id.hex() if home.invitation else "",
         "history_hours": 0,
     }
     return render_page(request, "member_join.html.j2", None, status, **(defaults | context))
