@@ -592,6 +592,24 @@ def test_a_claim_leaves_time_for_readings_that_are_late(street, monkeypatch, ind
     assert (statement.missing, statement.cents("flexibility")) == ("", -1000)
 
 
+def test_a_claim_counts_when_the_files_arrive_late_in_the_last_slot(street, monkeypatch):
+    grant_credits(monkeypatch)
+    shutil.rmtree(street.settings("anna-site").owner_folder / str(DAY))
+    street.start(*street.nodes("anna-site"))
+    for earlier in range(2):
+        street.run_slot(DAY, earlier)
+        street.now_s += OFFLINE_WAIT_S
+        street.run(SLOT_S)
+    street.stop("operator")
+    drop(street, "a_kwh.csv", {BUSES[name]: kwh for name, kwh in NET_KWH.items()}, DAY)
+    street.now_s = street.period(DAY).due_s(2)
+    street.start("anna-site")
+    street.run(700)
+    street.start("operator")
+    street.run(2 * SLOT_S)
+    assert credit_cents(street)[-1] == [-1000] * 4
+
+
 def test_a_claim_without_any_readings_causes_no_correction(street, monkeypatch):
     grant_credits(monkeypatch)
     shutil.rmtree(street.settings("anna-site").owner_folder / str(DAY))
