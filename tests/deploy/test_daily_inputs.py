@@ -588,3 +588,17 @@ def test_the_operator_cannot_change_planned_prices_by_completing_the_day(communi
     assert community.log.execute("operator", final) is None
     community.open(LATER, SITES)
     assert prices_of(community.log.state, NEXT, "buy").values.tolist() == [250.0] * 23 + [900.0]
+
+
+def test_the_prices_of_a_replan_outlast_its_topic_once_the_day_is_complete(community):
+    community.open(NEXT, SITES)
+    community.begin(REPLAN)
+    partial = Submit(reading_topic(REPLAN, "buy"), encoded(None, *[250.0] * 23))
+    assert community.log.execute("operator", partial) is None
+    community.close_gate(REPLAN, EVERYBODY[1:])
+    final = Submit(price_topic(NEXT.day, "buy"), encoded(*[900.0] * 24))
+    assert community.log.execute("operator", final) is None
+    for day in range(27, 32):
+        community.open(PlanningRun(float(day), f"2026-10-{day}"), SITES)
+    assert community.log.state.decided(partial.topic) is None
+    assert prices_of(community.log.state, NEXT, "buy").values.tolist() == [900.0] + [250.0] * 23

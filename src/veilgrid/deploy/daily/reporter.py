@@ -133,18 +133,10 @@ class SourceReporter:
             operator = state.charter_on(day).operator.node
             topics = (topic,) if quantity == "limit" else (price_topic(day, quantity), topic)
             submitted = (state.topic(item).submissions.get(operator) for item in topics)
-            return decode_reading(next(filter(None, submitted), None), quantity, terms.horizon)
+            return self._decode(next(filter(None, submitted), None), day, quantity)
         fetch = self._fetches.setdefault(topic.key, _Fetch(day))
         data = None if fetch.reading is None else msgspec.msgpack.encode(fetch.reading)
-        reading = decode_reading(data, quantity, terms.horizon)
-        if reading is not None and reading.values and quantity != "limit":
-            known = known_prices(state, day, quantity)[0].tolist()
-            values = tuple(
-                old if new is None and not math.isnan(old) else new
-                for new, old in zip(reading.values, known, strict=True)
-            )
-            problem = reading.problem if None in values else ""
-            reading = msgspec.structs.replace(reading, values=values, problem=problem)
+        reading = self._decode(data, day, quantity)
         # Parties that have read different prices read them again, until enough of them agree.
         is_settled = reading is not None and reading.is_complete and not self._is_party
         if not fetch.is_running and not is_settled and alarm.is_due(fetch.next_s):
@@ -152,6 +144,19 @@ class SourceReporter:
             arguments = terms.source(quantity), quantity, terms.typical, terms.horizon
             effects.append(Compute(PlanningJob("fetch", topic.key), self._ports.fetch, arguments))
         return reading
+
+    def _decode(self, data: bytes | None, day: str, quantity: Quantity) -> Reading | None:
+        """Return a reading in which the prices that the log has decided take precedence."""
+        state = self._log.state
+        reading = decode_reading(data, quantity, day_terms(state, day).horizon)
+        if reading is None or not reading.values or quantity == "limit":
+            return reading
+        known = known_prices(state, day, quantity)[0].tolist()
+        values = tuple(
+            new if math.isnan(old) else old for new, old in zip(reading.values, known, strict=True)
+        )
+        problem = reading.problem if None in values else ""
+        return msgspec.structs.replace(reading, values=values, problem=problem)
 
     def _send(self, topic: Topic, reading: Reading) -> None:
         data, current = msgspec.msgpack.encode(reading), self._log.state.topic(topic)
