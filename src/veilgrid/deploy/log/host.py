@@ -95,7 +95,7 @@ class LogHost:
         self._fetches, self._peers = FetchPlan(), set[NodeId]()
         self._requests, self._served_bytes = Allowance(200, 0.1), Allowance(64e6, 1e5)
         self._served_until: dict[str, int] = {}
-        self._status_s, self._status_wait_s = -math.inf, 0.0
+        self._status_s, self._status_wait_s, self._status_view = -math.inf, 0.0, (0, False)
         if self._wal.is_accepted:
             self.state = self._core.service.state
 
@@ -278,6 +278,9 @@ class LogHost:
 
     def _send_status(self, replica: LogReplica, now_s: float) -> list[Effect]:
         """Exchange status with the other replicas: often while busy, and hourly while idle."""
+        if (view := (replica.views.view, replica.views.is_changing)) != self._status_view:
+            # A long wait under the last primary must not delay what the next one has missed.
+            self._status_view, self._status_wait_s = view, min(self._status_wait_s, _BUSY_S[0])
         if not self._is_started:
             self._is_started, event = True, START
         elif replica.is_busy and self._status_wait_s > _BUSY_S[1]:

@@ -98,7 +98,9 @@ class StateTransfer(ViewChangeProtocol):
 
     def _on_lineage(self, lineage: Lineage) -> list[Effect]:
         sequence = lineage.stable.summary.sequence
-        if sequence <= self.window.low or sequence <= self.transfer.sequence:
+        # A replica that has executed up to its target still needs the certificate.
+        is_being_fetched = self.service.sequence < sequence <= self.transfer.sequence
+        if sequence <= self.window.low or is_being_fetched:
             return []
         if len(lineage.reconfigurations) < len(self.reconfigurations):
             return []

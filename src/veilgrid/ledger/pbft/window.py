@@ -1,7 +1,8 @@
 """Proposals and votes for the sequence numbers between the watermarks [ledger 3, 4].
 
 Memory is bounded: the window limits the slots, each replica has one vote per slot, and a newer view
-replaces an older one. Votes are stored only after their signature has been verified.
+replaces an older one, of which only the batch is kept. Votes are stored only after their signature
+has been verified.
 """
 
 from collections import Counter
@@ -28,6 +29,8 @@ class Slot:
     ----------
     proposal
         The newest accepted proposal.
+    accepted
+        The digests of all accepted proposals. A later view may commit any of them.
     prepares, commits
         The newest vote of each replica. Commits count in whatever view they were made.
     prepared
@@ -40,6 +43,7 @@ class Slot:
 
     sequence: int
     proposal: PrePrepare | None = None
+    accepted: set[bytes] = field(default_factory=set)
     prepares: dict[str, Prepare] = field(default_factory=dict)
     commits: dict[str, Commit] = field(default_factory=dict)
     prepared: PreparedCertificate | None = None
@@ -49,6 +53,7 @@ class Slot:
     def accept(self, proposal: PrePrepare) -> None:
         """Accept a proposal of a newer view."""
         self.proposal = proposal
+        self.accepted.add(proposal.digest)
         self.is_committing = False
 
     def build_prepared_certificate(self, needed: int) -> PreparedCertificate | None:
@@ -108,7 +113,7 @@ class Window:
         """Discard everything up to a stable checkpoint."""
         self.low = low
         self.slots = {s: slot for s, slot in self.slots.items() if s > low}
-        referenced = self.journalled_digests()
+        referenced = self.journalled_digests().union(*(s.accepted for s in self.slots.values()))
         referenced |= {
             slot.commit_certificate.digest
             for slot in self.slots.values()
