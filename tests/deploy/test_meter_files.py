@@ -507,3 +507,37 @@ def test_a_link_opens_the_statements_of_one_member_until_it_is_replaced_or_revok
     assert post(token).status_code == post("").status_code == 404
     with pytest.raises(InputError, match="is not in hosted_members"):
         new_token(billed, "home-1")
+
+
+def supplied_kwh(street, meter: str) -> list[float]:
+    files = MeterFiles(street.settings("operator"), "Europe/Berlin")
+    files.refresh()
+    readings = plan_supply(street.job(DAY), files, {}).meters[meter]
+    return [sum(filter(None, series)) / 1e6 for series in (readings.drawn, readings.fed_in)]
+
+
+def test_an_empty_column_discards_no_readings_of_another_file(street):
+    kwh = _LOADS[4].round(3)
+    drop(street, "a_kwh.csv", {"home-5": _LOADS[3].round(3), "home-6": [np.nan] * 24})
+    drop(street, "b_kwh.csv", {"home-6 import": kwh})
+    assert supplied_kwh(street, "home-6") == pytest.approx([kwh.sum(), 0.0])
+
+
+def test_a_file_that_lacks_the_feed_in_leaves_a_gap_and_not_zero(street):
+    drop(street, "a_kwh.csv", {"home-5": _LOADS[3].round(3), "home-6 export": [np.nan] * 24})
+    drop(street, "b_kwh.csv", {"home-6 import": _LOADS[4].round(3)})
+    files = MeterFiles(street.settings("operator"), "Europe/Berlin")
+    files.refresh()
+    assert not files.errors()
+    assert "home-6" not in plan_supply(street.job(DAY), files, {}).meters
+
+
+@pytest.mark.parametrize(("place", "pattern"), [(".", "*"), (".", "2026/*"), ("2026", "a_kwh.csv")])
+def test_settings_apply_to_a_file_in_a_subfolder(street, place, pattern):
+    kwh = _LOADS[4].round(3)
+    path = drop(street, "a_kwh.csv", {"home-5": _LOADS[3].round(3), "home-6": kwh})
+    (path.parent / "2026").mkdir()
+    path.rename(path.parent / "2026" / path.name)
+    section = f'[[meter]]\nfile = "{pattern}"\ncolumns = {{ "home-6" = "export" }}\n'
+    (path.parent / place / "meters.toml").write_text(section)
+    assert supplied_kwh(street, "home-6") == pytest.approx([0.0, kwh.sum()])

@@ -18,6 +18,7 @@ from veilgrid.deploy.settings import Settings
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
+from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.meters.files import is_meter_file
 from veilgrid.scenario.meters.model import Meter, MeterData, MeterOptions, Quality
 from veilgrid.scenario.meters.reader import read_meters
@@ -203,7 +204,10 @@ class MeterFiles:
             Diagnostics(),
         )
         try:
-            data = read_meters(path, options, own, horizon=horizon)
+            # The folder's settings also apply in a subfolder that has none of its own.
+            base = path.parent if path.with_name(SETTINGS_FILE).is_file() else self._folder
+            file = InputFile(path.relative_to(base).as_posix(), path.read_bytes())
+            data = read_meters([base / SETTINGS_FILE, file], options, own, horizon=horizon)
         except OSError as error:
             raise InputError([Finding(path.name, f"cannot be read: {error.strerror}")]) from None
         diagnostics.warnings += own.warnings
@@ -215,7 +219,8 @@ def _overwrite(target: FileReadings, meter: Meter, rows: list[int]) -> bool:
     kwh = np.array([meter.import_kwh, meter.export_kwh])
     is_new = ~np.isnan(kwh) & np.isin([0, 1], rows)[:, np.newaxis]
     is_changed = (np.abs(target.kwh - kwh)[is_new] > _RESOLUTION_KWH).any()
-    target.is_metered[rows] = True
+    # An empty column of one direction is a gap, but an empty net column names no direction.
+    target.is_metered[rows] |= is_new.any() or meter.directions != ("net",)
     np.copyto(target.kwh, kwh, where=is_new)
     np.copyto(target.is_substitute, meter.quality == Quality.ESTIMATED, where=is_new)
     return bool(is_changed)
