@@ -396,6 +396,37 @@ def test_the_openadr_server_gets_the_statement_and_the_shortfall(linked):
             jsonschema.Draft4Validator(schema).validate(report)
 
 
+def test_a_deleted_event_leaves_a_later_request_by_command_in_force(linked):
+    street, vtn = Street(linked.path), linked.vtn
+    vtn.publish("IMPORT", 20.0, street.now_s, 60)
+    street.run(35)
+    command = street.request(import_max=16.0, minutes=30)
+    street.run(70)
+    vtn.events = []
+    street.run(130)
+    timeline = timeline_at(street.log.state, street.now_s)
+    assert [part for part in timeline if part.end_s > street.now_s] == [command]
+    assert street.exchange_kw <= 16.0
+    assert not street.warning("openadr")
+
+
+def test_the_factor_of_the_source_scales_an_event(linked):
+    linked.path.write_text(linked.path.read_text() + "factor = 0.5\n")
+    street = Street(linked.path)
+    linked.vtn.publish("IMPORT", 40.0, street.now_s, 60)
+    street.run(35)
+    assert [part.import_max_kw for part in timeline_at(street.log.state, street.now_s)] == [20.0]
+
+
+def test_an_event_with_a_fraction_of_an_hour_is_rejected(linked):
+    street = Street(linked.path)
+    linked.vtn.publish("IMPORT", 20.0, street.now_s, 30)
+    linked.vtn.events[0]["intervalPeriod"]["duration"] = "PT0.5H"
+    street.run(35)
+    assert not timeline_at(street.log.state, street.now_s)
+    assert "'PT0.5H' has a fraction" in street.warning("openadr")
+
+
 @pytest.mark.parametrize("silent_from_s", [0, 120])
 def test_a_request_late_in_an_interval_does_not_magnify_a_silent_member(silent_from_s):
     """The curves then cover a twelfth of the hour, and a held demand has to count likewise."""

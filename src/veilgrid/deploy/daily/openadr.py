@@ -184,17 +184,19 @@ def _is_addressed(event: Any, own_targets: Collection[str]) -> bool:
     return not names or any(name in own_targets for name in names)
 
 
-def event_limits(events: Sequence[Any], unit: str, start_s: float, end_s: float) -> list[Request]:
+def event_limits(
+    events: Sequence[Any], unit: str, factor: float, start_s: float, end_s: float
+) -> list[Request]:
     """Return the import and export limits of events, which are ordered by priority, in a span.
 
-    ``unit`` replaces that of the events, if it is not empty.
+    ``unit`` replaces that of the events, if it is not empty, and ``factor`` scales the values.
     """
     sides = []
     for payload_type in LIMIT_TYPES:
         parts = (event_rates(event, payload_type, end_s) for event in events)
         sides.append(
             [
-                Rate(begin_s, stop_s, 1e3 * power_unit_factor(unit or declared) * value)
+                Rate(begin_s, stop_s, 1e3 * power_unit_factor(unit or declared) * factor * value)
                 for rates, declared in parts
                 for begin_s, stop_s, value in rates
                 if begin_s < end_s and stop_s > start_s and not math.isnan(value)

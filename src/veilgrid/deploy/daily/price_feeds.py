@@ -113,6 +113,8 @@ def parse_duration_s(text: str) -> float:
     short = re.sub(r"^P(0Y)?(0M)?", "P", text)
     if re.match(r"P[^T]*[YM]", short) or not short.startswith("P"):
         raise ValueError(f"the duration {text!r} has no fixed length")
+    if re.search(r"[.,]\d*[WDHM]", short):  # pandas would misread it.
+        raise ValueError(f"the duration {text!r} has a fraction in a field other than the seconds")
     return float(pd.Timedelta(short).total_seconds())
 
 

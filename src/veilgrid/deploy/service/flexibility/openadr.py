@@ -69,7 +69,8 @@ class OpenAdrServer:
                 else connect_ven(source, self._path.parent)
             )
             events = ven.events(source.program, source.targets)
-            limits = event_limits(events, source.unit, now_s, now_s + DURATION_MAX_S - QUARTER_S)
+            end_s = now_s + DURATION_MAX_S - QUARTER_S
+            limits = event_limits(events, source.unit, source.factor, now_s, end_s)
             reports = list(_reports(events, source.client_id or "veilgrid", view))
             self._sent = [report for report in self._sent if report in reports]
             for report in [report for report in reports if report not in self._sent]:
@@ -145,16 +146,18 @@ class OpenAdrService(Service):
         first_s = earliest_start_s(state, now_s)
         earlier = confirmed_requests(state, add_days(state.day_at(now_s), -1))
         known = build_timeline(request for request in earlier if request.name == REQUEST_NAME)
+        others = [part for part in build_timeline(earlier) if part.name != REQUEST_NAME]
         period_s = self._context.settings.deployment.signal_period_s
         edges = {s for part in (*limits, *known) for s in (part.start_s, part.end_s)}
-        soon = (
-            period_s * math.ceil(s / period_s) for s in edges if first_s < s <= first_s + LEAD_S
-        )
-        for time_s in (first_s, *sorted(soon)):
+        due_s = {s for s in edges if first_s < s <= first_s + LEAD_S}
+        due_s |= {p.end_s for p in others if p.end_s > first_s and not request_at(limits, p.end_s)}
+        for time_s in (first_s, *sorted(period_s * math.ceil(s / period_s) for s in due_s)):
             wanted, present = request_at(limits, time_s), request_at(known, time_s)
             if (wanted and wanted.limits_kw) == (present and present.limits_kw):
                 continue
-            ends_s = [part.start_s for part in limits if part.start_s > time_s]
+            if wanted is None and request_at(others, time_s):
+                continue  # The end of an event cancels no request that has replaced it.
+            ends_s = [part.start_s for part in (*limits, *others) if part.start_s > time_s]
             ends_s += [time_s + DURATION_MAX_S, *(part.end_s for part in known[-1:])]
             request = wanted or Request(REQUEST_NAME, time_s, min(ends_s))
             if request.problem:
