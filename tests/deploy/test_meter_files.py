@@ -541,3 +541,28 @@ def test_settings_apply_to_a_file_in_a_subfolder(street, place, pattern):
     section = f'[[meter]]\nfile = "{pattern}"\ncolumns = {{ "home-6" = "export" }}\n'
     (path.parent / place / "meters.toml").write_text(section)
     assert supplied_kwh(street, "home-6") == pytest.approx([0.0, kwh.sum()])
+
+
+@pytest.mark.parametrize("pattern", ["*", "Verbrauch.csv", "home-6/Verbrauch.csv"])
+def test_a_subfolder_with_settings_still_names_its_meter(street, pattern):
+    kwh = _LOADS[4].round(3)
+    path = drop(street, "Verbrauch.csv", {"Verbrauch": kwh})
+    (folder := path.parent / "home-6").mkdir()
+    path.rename(folder / path.name)
+    (folder / "meters.toml").write_text(f'[[meter]]\nfile = "{pattern}"\nunit = "Wh"\n')
+    assert supplied_kwh(street, "home-6") == pytest.approx([kwh.sum() / 1e3, 0.0])
+
+
+@pytest.mark.parametrize("first", ["import", "export"])
+def test_a_file_of_export_is_feed_in_beside_its_twin(street, first):
+    noon = np.maximum(4.0 - np.abs(np.arange(24) - 12), 0.0)
+    kwh = {"import": _LOADS[4].round(3), "export": noon}
+    files = MeterFiles(street.settings("operator"), "Europe/Berlin")
+    for direction in sorted(kwh, key=first.__ne__):
+        drop(street, f"home-6_{direction}.csv", {"kWh": kwh[direction]})
+        files.refresh()
+        errors = files.errors()
+    readings = plan_supply(street.job(DAY), files, {}).meters["home-6"]
+    assert not errors
+    assert sum(readings.drawn) / 1e6 == pytest.approx(kwh["import"].sum())
+    assert sum(readings.fed_in) / 1e6 == pytest.approx(noon.sum())

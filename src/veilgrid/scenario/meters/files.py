@@ -39,7 +39,7 @@ class MeterFiles:
         self.settings: list[InputFile] = []
         folders: dict[Path, None] = {}
         for source in [sources] if isinstance(sources, str | PathLike | InputFile) else sources:
-            if isinstance(source, InputFile) and source.name == SETTINGS_FILE:
+            if isinstance(source, InputFile) and Path(source.name).name == SETTINGS_FILE:
                 self.settings.append(source)
             elif isinstance(source, InputFile):
                 self._entries[source] = source.name

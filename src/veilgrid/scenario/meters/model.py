@@ -54,6 +54,8 @@ class MeterOptions:
         False if the caller needs every reading as it is. No glitch is then left out.
     allows_mixed_registers
         True if a column that looks like a register is one even among columns of interval values.
+    other_files
+        The names of files that are read separately. They can make ``export`` in a name a direction.
     """
 
     unit: str = ""
@@ -68,6 +70,7 @@ class MeterOptions:
     allows_gaps: bool = False
     allows_mixed_registers: bool = False
     estimates_gaps: bool = True
+    other_files: Sequence[str] = ()
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -70,7 +70,9 @@ def _role_of_file(file: str, files: Sequence[str]) -> str:
     return role
 
 
-def group_by_meter(channels: Sequence[Channel]) -> dict[str, list[Channel]]:
+def group_by_meter(
+    channels: Sequence[Channel], other_files: Sequence[str]
+) -> dict[str, list[Channel]]:
     """Return the channels of each meter, by its name."""
     by_file: dict[str, list[Channel]] = {}
     for channel in channels:
@@ -89,7 +91,7 @@ def group_by_meter(channels: Sequence[Channel]) -> dict[str, list[Channel]]:
                 point or (in_name[0] if in_name else ""),
             )
     meters: dict[str, list[Channel]] = {}
-    spellings: dict[str, str] = {}
+    spellings, files = dict[str, str](), [*by_file, *other_files]
     for file, own in by_file.items():
         for channel in own:
             label = channel.label
@@ -97,7 +99,7 @@ def group_by_meter(channels: Sequence[Channel]) -> dict[str, list[Channel]]:
             if file in stems:
                 name = channel.settings.name or _name_of_export(file, stems, points, by_file)
                 name = spellings.setdefault(fold_name(name), name)
-                role = label.role or (_role_of_file(file, list(by_file)) if len(own) == 1 else "")
+                role = label.role or (_role_of_file(file, files) if len(own) == 1 else "")
                 label = replace(label, identifier=points[file], role=role)
             meters.setdefault(name or name_of_file(file), []).append(replace(channel, label=label))
     return meters

@@ -66,7 +66,7 @@ def read_meters(
     period.check_steps(channels, context)
     channels = check_names(channels, options, own)
     _raise_errors(own)
-    by_meter = group_by_meter(channels)
+    by_meter = group_by_meter(channels, options.other_files)
     if horizon is None:
         zone = period.local_zone(context, source)
         horizon = period.infer_horizon(by_meter, (first_day, last_day), zone, source, context)

@@ -1,5 +1,6 @@
 """``meters.toml``: the settings that decide what a meter file leaves unclear."""
 
+import glob
 import tomllib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
@@ -50,7 +51,10 @@ def is_meter_unit(text: str) -> bool:
 
 
 def read_sections(file: InputFile, diagnostics: Diagnostics) -> list[dict[str, Any]]:
-    """Return the valid keys of each section ``[[meter]]``, and report the others."""
+    """Return the valid keys of each section ``[[meter]]``, and report the others.
+
+    The settings of a subfolder may name its files with or without that folder.
+    """
     try:
         document = tomllib.loads(decode_text(file.name, file.data, diagnostics) or "")
     except tomllib.TOMLDecodeError as error:
@@ -72,7 +76,13 @@ def read_sections(file: InputFile, diagnostics: Diagnostics) -> list[dict[str, A
             else:
                 continue
             del section[key]
-    return sections
+    if not (folder := glob.escape(file.name.rpartition("/")[0])):
+        return sections
+    return [
+        section | {"file": prefix + section.get("file", "*")}
+        for section in sections
+        for prefix in ("", f"{folder}/")
+    ]
 
 
 def _expected(key: str, value: object) -> str:

@@ -85,15 +85,18 @@ class MeterFiles:
         self._settings, self.version, self.is_changing = settings, 0, False
         self._folder = settings.deployment_path.parent / METER_FILES_FOLDER
         self._stamps: list[_Stamp] = []
+        self._names: list[str] = []
         self._surveys: dict[_Stamp, _Survey] = {}
 
     def refresh(self, modified_since_s: float = -np.inf) -> None:
         """Look for changes, without reading any file."""
-        stamps = sorted(
+        listed = sorted(self._list())
+        stamps = [
             stamp
-            for stamp in self._list()
+            for stamp in listed
             if stamp.modified_ns >= modified_since_s * 1e9 or stamp.path.name == SETTINGS_FILE
-        )
+        ]
+        self._names = [self._name_of(stamp.path) for stamp in listed]
         changed = set(stamps) ^ set(self._stamps)
         self._stamps, self.is_changing = stamps, bool(changed)
         self.version += self.is_changing
@@ -101,7 +104,8 @@ class MeterFiles:
         self._surveys = {
             stamp: survey
             for stamp, survey in self._surveys.items()
-            if stamp not in changed and not has_new_options
+            # A new twin can give a rejected file its direction.
+            if stamp not in changed and not has_new_options and not (changed and survey.errors)
         }
 
     def errors(self) -> list[Finding]:
@@ -200,18 +204,24 @@ class MeterFiles:
         self, path: Path, diagnostics: Diagnostics, horizon: Horizon | None, names: Collection[str]
     ) -> MeterData:
         options, own = (
-            MeterOptions(zone=self._zone, names=tuple(names), allows_gaps=True),
+            MeterOptions(
+                zone=self._zone, names=tuple(names), allows_gaps=True, other_files=self._names
+            ),
             Diagnostics(),
         )
         try:
             # The folder's settings also apply in a subfolder that has none of its own.
-            base = path.parent if path.with_name(SETTINGS_FILE).is_file() else self._folder
-            file = InputFile(path.relative_to(base).as_posix(), path.read_bytes())
-            data = read_meters([base / SETTINGS_FILE, file], options, own, horizon=horizon)
+            places = path.with_name(SETTINGS_FILE), self._folder / SETTINGS_FILE
+            paths = [path, *[place for place in places if place.is_file()][:1]]
+            files = [InputFile(self._name_of(each), each.read_bytes()) for each in paths]
+            data = read_meters(files, options, own, horizon=horizon)
         except OSError as error:
             raise InputError([Finding(path.name, f"cannot be read: {error.strerror}")]) from None
         diagnostics.warnings += own.warnings
         return data
+
+    def _name_of(self, path: Path) -> str:
+        return path.relative_to(self._folder).as_posix()
 
 
 def _overwrite(target: FileReadings, meter: Meter, rows: list[int]) -> bool:
