@@ -592,6 +592,31 @@ def test_a_claim_leaves_time_for_readings_that_are_late(street, monkeypatch, ind
     assert (statement.missing, statement.cents("flexibility")) == ("", -1000)
 
 
+def test_a_claim_counts_when_another_member_has_long_failed_to_claim(tmp_path, monkeypatch):
+    rules = {"billing_period": "day", "billing_wait_hours": 0, "member_power_max_kw": 15}
+    street = BillingService.create(tmp_path, list(NAMES), partial_meter_files=True, **rules)
+    street.found(DAY)
+    street.publish(DAY)
+    street.bill_monthly_after(DAY)
+    grant_credits(monkeypatch)
+    for name in NAMES[1:]:
+        street.write_readings(name, DAY, NET_KWH[name])
+    drop(street, "0_kwh.csv", {BUSES[name]: NET_KWH[name] for name in NAMES[1:]}, DAY)
+    street.start(*street.nodes("anna-site", "dora-site"))
+    for earlier in range(2):
+        street.run_slot(DAY, earlier)
+        street.now_s += OFFLINE_WAIT_S
+        street.run(SLOT_S)
+    street.stop("operator")
+    drop(street, "a_kwh.csv", {BUSES[name]: kwh for name, kwh in NET_KWH.items()}, DAY)
+    street.now_s = street.period(DAY).due_s(2)
+    street.start("anna-site")
+    street.run(700)
+    street.start("operator")
+    street.run(2 * SLOT_S)
+    assert credit_cents(street)[-1] == [-1000, -1000, -1000, 0]
+
+
 def test_a_claim_counts_when_the_files_arrive_late_in_the_last_slot(street, monkeypatch):
     grant_credits(monkeypatch)
     shutil.rmtree(street.settings("anna-site").owner_folder / str(DAY))

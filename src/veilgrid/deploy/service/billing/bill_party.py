@@ -87,7 +87,7 @@ class PartyBilling(BillingService):
         self._attempts: dict[BillSlot, dict[int, Party]] = {}
         self._early: dict[NodeId, deque[BillRound]] = {}
         self._opened_s: dict[BillSlot, float] = {}
-        self._unclaimed_s: dict[BillSlot, float] = {}
+        self._unclaimed_s: dict[BillSlot, dict[str, float]] = {}
         self._offline_s: dict[BillSlot, dict[str, float]] = {}
         self._settled: set[BillSlot] = set()
         self._recipients: dict[BillSlot, set[str]] | None = None
@@ -167,10 +167,11 @@ class PartyBilling(BillingService):
         if not state.may_close:
             return
         opened_s = self._opened_s[state.slot] = min(self._opened_s.get(state.slot, now_s), now_s)
-        if None in state.claimants.values():
-            # A site claims its credit only once it sees the files, however late they have come.
-            opened_s = min(self._unclaimed_s.get(state.slot, now_s), now_s)
-            self._unclaimed_s[state.slot] = opened_s
+        unclaimed_s = self._unclaimed_s.setdefault(state.slot, {})
+        for name in [name for name, header in state.claimants.items() if header is None]:
+            # A site claims its credit only once it sees its files, however late they have come.
+            unclaimed_s[name] = min(unclaimed_s.get(name, now_s), now_s)
+            opened_s = max(opened_s, unclaimed_s[name])
         end_s = opened_s + self.window_s
         awaited, offline_s = state.awaited_nodes(), self._offline_s.setdefault(state.slot, {})
         offline_s |= dict.fromkeys(awaited.difference(self.context.connected()), now_s)
