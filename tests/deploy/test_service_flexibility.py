@@ -410,6 +410,22 @@ def test_a_deleted_event_leaves_a_later_request_by_command_in_force(linked):
     assert not street.warning("openadr")
 
 
+def test_an_event_that_remains_after_a_deletion_follows_a_request_by_command(linked):
+    street, vtn = Street(linked.path), linked.vtn
+    vtn.publish("IMPORT", 20.0, street.now_s, 60)
+    vtn.publish("EXPORT", 10.0, street.now_s, 60)
+    street.run(35)
+    command = street.request(import_max=16.0, minutes=30)
+    street.run(70)
+    vtn.events = [event for event in vtn.events if "EXPORT" not in str(event["intervals"])]
+    street.run(130)
+    timeline = timeline_at(street.log.state, street.now_s)
+    first, second = (part for part in timeline if part.end_s > street.now_s)
+    assert first == command
+    assert (second.start_s, second.import_max_kw, second.export_max_kw) == (first.end_s, 20, None)
+    assert not street.warning("openadr")
+
+
 def test_the_factor_of_the_source_scales_an_event(linked):
     linked.path.write_text(linked.path.read_text() + "factor = 0.5\n")
     street = Street(linked.path)

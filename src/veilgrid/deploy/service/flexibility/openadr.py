@@ -95,6 +95,14 @@ def _reports(events: list[Any], name: str, view: OperatorView) -> Iterator[dict[
         yield from shortfall_reports(events, name, view.shortfall_s, view.shortfall_kw)
 
 
+def _only_lifts(wanted: Request | None, present: Request | None) -> bool:
+    """Return whether each limit that is wanted is already in force."""
+    if wanted is None or present is None:
+        return wanted is None
+    pairs = zip(wanted.limits_kw, present.limits_kw, strict=True)
+    return all(new in (old, math.inf) for new, old in pairs)
+
+
 class OpenAdrService(Service):
     """Polls a server, and submits the differences between its limits and the log."""
 
@@ -150,12 +158,16 @@ class OpenAdrService(Service):
         period_s = self._context.settings.deployment.signal_period_s
         edges = {s for part in (*limits, *known) for s in (part.start_s, part.end_s)}
         due_s = {s for s in edges if first_s < s <= first_s + LEAD_S}
-        due_s |= {p.end_s for p in others if p.end_s > first_s and not request_at(limits, p.end_s)}
+        due_s |= {
+            end_s
+            for end_s in (part.end_s for part in others)
+            if end_s > first_s and _only_lifts(request_at(limits, end_s), request_at(known, end_s))
+        }
         for time_s in (first_s, *sorted(period_s * math.ceil(s / period_s) for s in due_s)):
             wanted, present = request_at(limits, time_s), request_at(known, time_s)
             if (wanted and wanted.limits_kw) == (present and present.limits_kw):
                 continue
-            if wanted is None and request_at(others, time_s):
+            if _only_lifts(wanted, present) and request_at(others, time_s):
                 continue  # The end of an event cancels no request that has replaced it.
             ends_s = [part.start_s for part in (*limits, *others) if part.start_s > time_s]
             ends_s += [time_s + DURATION_MAX_S, *(part.end_s for part in known[-1:])]
