@@ -10,6 +10,7 @@ from veilgrid.ledger.pbft.merkle import (
     EMPTY_ROOT,
     MerkleTree,
     leaf_hash,
+    node_hash,
     verify_consistency,
     verify_inclusion,
 )
@@ -102,6 +103,14 @@ def test_an_inclusion_proof_holds_for_its_entry_and_no_other_place(
         assert not verify_inclusion(leaf, index, len(leaves), path[:-1], root)
         broken = [bytes(32), *path[1:]]
         assert not verify_inclusion(leaf, index, len(leaves), broken, root)
+
+
+def test_a_byte_cannot_move_from_one_hash_of_a_proof_to_the_next() -> None:
+    tree = MerkleTree([b"a", b"b", b"c", b"d"])
+    third, fourth, left = tree.consistency(3)
+    path, false_root = [third[:-1], third[-1:] + fourth, left], node_hash(left, third[:-1])
+    assert not verify_consistency(3, 4, path, false_root, tree.root())
+    assert not verify_inclusion(path[0], 2, 4, path[1:], tree.root())
 
 
 @given(entries, st.data())

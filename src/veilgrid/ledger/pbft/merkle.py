@@ -120,11 +120,16 @@ def _split(size: int) -> int:
     return 1 << (size - 1).bit_length() - 1
 
 
+def _are_hashes(*values: bytes) -> bool:
+    """Check lengths, since bytes could otherwise move from one child of a node to the other."""
+    return all(len(value) == len(EMPTY_ROOT) for value in values)
+
+
 def verify_inclusion(
     leaf: bytes, index: int, size: int, path: Sequence[bytes], root: bytes
 ) -> bool:
     """Return whether ``path`` leads from a leaf hash to ``root`` [RFC 9162, section 2.1.3.2]."""
-    if not 0 <= index < size:
+    if not 0 <= index < size or not _are_hashes(leaf, *path, root):
         return False
     fn, sn, current = index, size - 1, leaf
     for sibling in path:
@@ -144,7 +149,7 @@ def verify_consistency(
     first: int, second: int, path: Sequence[bytes], first_root: bytes, second_root: bytes
 ) -> bool:
     """Return whether the second tree begins with the first [RFC 9162, section 2.1.4.2]."""
-    if not 0 < first <= second:
+    if not 0 < first <= second or not _are_hashes(*path, first_root, second_root):
         return False
     if first == second:
         return not path and first_root == second_root
