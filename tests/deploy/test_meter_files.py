@@ -553,13 +553,40 @@ def test_a_subfolder_with_settings_still_names_its_meter(street, pattern):
     assert supplied_kwh(street, "home-6") == pytest.approx([kwh.sum() / 1e3, 0.0])
 
 
+def test_a_subfolders_pattern_does_not_match_the_name_of_that_folder(street):
+    (folder := street.dso / "inputs" / "meters" / "home-5 and 6").mkdir()
+    for name, load in (("home-5", _LOADS[3]), ("home-6", _LOADS[4])):
+        drop(street, f"{folder.name}/{name}.csv", {"kWh": load.round(3)})
+    (folder / "meters.toml").write_text('[[meter]]\nfile = "home-5*"\ndirection = "export"\n')
+    assert supplied_kwh(street, "home-5") == pytest.approx([0.0, _LOADS[3].round(3).sum()])
+    assert supplied_kwh(street, "home-6") == pytest.approx([_LOADS[4].round(3).sum(), 0.0])
+
+
+@pytest.mark.parametrize("factor", [1.0, 0.0, -1.0])
+def test_a_file_of_export_is_rejected_once_its_twin_is_removed(street, factor):
+    twin = drop(street, "home-6_import.csv", {"kWh": _LOADS[4].round(3)})
+    drop(street, "home-6_export.csv", {"kWh": factor * _LOADS[3].round(3)})
+    files = MeterFiles(street.settings("operator"), "Europe/Berlin")
+    files.refresh()
+    assert not files.errors()
+    twin.unlink()
+    files.refresh()
+    assert "may be feed-in" in str(files.errors()[0])
+    for direction, row in (("net", factor < 0), ("export", 1)):
+        twin.with_name("meters.toml").write_text(f'[[meter]]\ndirection = "{direction}"\n')
+        expected = abs(factor) * _LOADS[3].round(3).sum()
+        assert supplied_kwh(street, "home-6")[row] == pytest.approx(expected)
+
+
+@pytest.mark.parametrize("folder", [".", "portal-export"])
 @pytest.mark.parametrize("first", ["import", "export"])
-def test_a_file_of_export_is_feed_in_beside_its_twin(street, first):
+def test_a_file_of_export_is_feed_in_beside_its_twin(street, first, folder):
+    (street.dso / "inputs" / "meters" / folder).mkdir(exist_ok=True)
     noon = np.maximum(4.0 - np.abs(np.arange(24) - 12), 0.0)
     kwh = {"import": _LOADS[4].round(3), "export": noon}
     files = MeterFiles(street.settings("operator"), "Europe/Berlin")
     for direction in sorted(kwh, key=first.__ne__):
-        drop(street, f"home-6_{direction}.csv", {"kWh": kwh[direction]})
+        drop(street, f"{folder}/home-6_{direction}.csv", {"kWh": kwh[direction]})
         files.refresh()
         errors = files.errors()
     readings = plan_supply(street.job(DAY), files, {}).meters["home-6"]

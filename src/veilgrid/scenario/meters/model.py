@@ -55,7 +55,8 @@ class MeterOptions:
     allows_mixed_registers
         True if a column that looks like a register is one even among columns of interval values.
     other_files
-        The names of files that are read separately. They can make ``export`` in a name a direction.
+        The names in a folder whose files come and go, and are read one at a time. They can make
+        ``export`` in a file's name a direction; otherwise that word is ambiguous.
     """
 
     unit: str = ""

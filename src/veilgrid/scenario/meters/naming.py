@@ -56,18 +56,20 @@ def _is_filler(word: str) -> bool:
     )
 
 
+def twins_of(file: str) -> set[str]:
+    """Return the names in lower case that have ``import`` for the word ``export`` of a file."""
+    folder, slash, name = file.rpartition("/")
+    if "export" not in split_words(_EXTENSIONS.sub("", name)):
+        return set()
+    folder, twin = (folder + slash).casefold(), name.casefold().replace("export", "import")
+    return {folder + twin, folder.replace("export", "import") + twin}
+
+
 def _role_of_file(file: str, files: Sequence[str]) -> str:
     """Return the role in a file's name. ``export`` also means a download, unless it has a twin."""
-    name = _EXTENSIONS.sub("", file.rpartition("/")[2])
-    role = role_of(re.sub(r"(?i)export(ed)?", "", name))
-    twin = re.sub(r"(?i)export", "import", file).casefold()
-    if (
-        "export" in split_words(name)
-        and twin != file.casefold()
-        and twin in map(str.casefold, files)
-    ):
+    if not twins_of(file).isdisjoint(map(str.casefold, files)):
         return "export"
-    return role
+    return role_of(re.sub(r"(?i)export(ed)?", "", _EXTENSIONS.sub("", file.rpartition("/")[2])))
 
 
 def group_by_meter(

@@ -76,13 +76,11 @@ def read_sections(file: InputFile, diagnostics: Diagnostics) -> list[dict[str, A
             else:
                 continue
             del section[key]
-    if not (folder := glob.escape(file.name.rpartition("/")[0])):
-        return sections
-    return [
-        section | {"file": prefix + section.get("file", "*")}
-        for section in sections
-        for prefix in ("", f"{folder}/")
-    ]
+    if folder := file.name.rpartition("/")[0]:
+        for section in sections:
+            pattern = section.get("file", "*").removeprefix(f"{folder}/")
+            section["file"] = f"{glob.escape(folder)}/{pattern}"
+    return sections
 
 
 def _expected(key: str, value: object) -> str:

@@ -21,6 +21,7 @@ from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.meters.files import is_meter_file
 from veilgrid.scenario.meters.model import Meter, MeterData, MeterOptions, Quality
+from veilgrid.scenario.meters.naming import twins_of
 from veilgrid.scenario.meters.reader import read_meters
 from veilgrid.scenario.meters.settings import SETTINGS_FILE
 from veilgrid.tables.reader import Diagnostics, format_names
@@ -96,7 +97,9 @@ class MeterFiles:
             for stamp in listed
             if stamp.modified_ns >= modified_since_s * 1e9 or stamp.path.name == SETTINGS_FILE
         ]
-        self._names = [self._name_of(stamp.path) for stamp in listed]
+        names = [self._name_of(stamp.path) for stamp in listed]
+        added_or_removed = {name.casefold() for name in set(names) ^ set(self._names)}
+        self._names = names
         changed = set(stamps) ^ set(self._stamps)
         self._stamps, self.is_changing = stamps, bool(changed)
         self.version += self.is_changing
@@ -104,8 +107,9 @@ class MeterFiles:
         self._surveys = {
             stamp: survey
             for stamp, survey in self._surveys.items()
-            # A new twin can give a rejected file its direction.
-            if stamp not in changed and not has_new_options and not (changed and survey.errors)
+            if stamp not in changed
+            and not has_new_options
+            and added_or_removed.isdisjoint(twins_of(self._name_of(stamp.path)))
         }
 
     def errors(self) -> list[Finding]:
