@@ -5,6 +5,7 @@ Set VEILGRID_OPENADR_SPEC to the specification's openadr3.yaml to check the repo
 
 import contextlib
 import os
+from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -410,19 +411,22 @@ def test_a_deleted_event_leaves_a_later_request_by_command_in_force(linked):
     assert not street.warning("openadr")
 
 
-def test_an_event_that_remains_after_a_deletion_follows_a_request_by_command(linked):
+@pytest.mark.parametrize("is_scheduled", [False, True])
+@pytest.mark.parametrize("deleted", [("EXPORT", 10.0), ("IMPORT", 18.0)])
+def test_an_event_that_remains_after_a_deletion_yields_to_a_command(linked, deleted, is_scheduled):
     street, vtn = Street(linked.path), linked.vtn
     vtn.publish("IMPORT", 20.0, street.now_s, 60)
-    vtn.publish("EXPORT", 10.0, street.now_s, 60)
+    vtn.publish(*deleted, street.now_s, 60)
+    start = {"start": datetime.fromtimestamp(street.now_s + 1200, UTC).isoformat()}
     street.run(35)
-    command = street.request(import_max=16.0, minutes=30)
+    command = street.request(import_max=16.0, minutes=30, **(start if is_scheduled else {}))
     street.run(70)
-    vtn.events = [event for event in vtn.events if "EXPORT" not in str(event["intervals"])]
-    street.run(130)
+    vtn.events = vtn.events[:1]
+    street.run(190)
     timeline = timeline_at(street.log.state, street.now_s)
-    first, second = (part for part in timeline if part.end_s > street.now_s)
-    assert first == command
-    assert (second.start_s, second.import_max_kw, second.export_max_kw) == (first.end_s, 20, None)
+    *before, kept, after = (part for part in timeline if part.end_s > street.now_s)
+    assert (kept, after.start_s, len(before)) == (command, command.end_s, is_scheduled)
+    assert {part.limits_kw for part in (*before, after)} == {(20.0, np.inf)}
     assert not street.warning("openadr")
 
 

@@ -96,11 +96,11 @@ def _reports(events: list[Any], name: str, view: OperatorView) -> Iterator[dict[
 
 
 def _only_lifts(wanted: Request | None, present: Request | None) -> bool:
-    """Return whether each limit that is wanted is already in force."""
+    """Return whether a change makes no limit tighter."""
     if wanted is None or present is None:
         return wanted is None
     pairs = zip(wanted.limits_kw, present.limits_kw, strict=True)
-    return all(new in (old, math.inf) for new, old in pairs)
+    return all(new >= old for new, old in pairs)
 
 
 class OpenAdrService(Service):
@@ -172,6 +172,9 @@ class OpenAdrService(Service):
             ends_s = [part.start_s for part in (*limits, *others) if part.start_s > time_s]
             ends_s += [time_s + DURATION_MAX_S, *(part.end_s for part in known[-1:])]
             request = wanted or Request(REQUEST_NAME, time_s, min(ends_s))
+            if _only_lifts(wanted, present):
+                later_s = [part.start_s for part in others if part.start_s > time_s]
+                request = replace(request, end_s=min([request.end_s, *later_s]))
             if request.problem:
                 return f"an event is ignored, because {request.problem}"
             self._pending = submission_of(state, replace(request, start_s=time_s))
