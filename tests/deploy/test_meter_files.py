@@ -562,10 +562,35 @@ def test_a_subfolders_pattern_does_not_match_the_name_of_that_folder(street):
     assert supplied_kwh(street, "home-6") == pytest.approx([_LOADS[4].round(3).sum(), 0.0])
 
 
+@pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize("meters", [["home-6"], ["home-5", "home-6"]])
+def test_tables_of_import_and_export_do_not_replace_each_other(street, meters, order):
+    kwh = {"import": _LOADS[4].round(3), "export": _LOADS[3].round(3)}
+    for direction in list(kwh)[::order]:
+        drop(street, f"{direction}_kwh.csv", dict.fromkeys(meters, kwh[direction]))
+    assert supplied_kwh(street, "home-6") == pytest.approx([own.sum() for own in kwh.values()])
+
+
+def test_a_table_that_may_be_feed_in_by_its_name_is_rejected(street):
+    drop(street, "Einspeisung_kwh.csv", {"home-5": _LOADS[3], "home-6": _LOADS[4]})
+    files = MeterFiles(street.settings("operator"), "Europe/Berlin")
+    files.refresh()
+    assert "may be feed-in" in str(files.errors()[0])
+
+
+def test_a_download_with_feed_in_on_another_day_is_net_demand(street):
+    path = drop(street, "home-6_export.csv", {"kWh": _LOADS[4].round(3)})
+    later = drop(street, "later.csv", {"kWh": -_LOADS[3].round(3)}, DAY + timedelta(1))
+    path.write_text(path.read_text() + later.read_text().partition("\n")[2])
+    later.unlink()
+    assert supplied_kwh(street, "home-6") == pytest.approx([_LOADS[4].round(3).sum(), 0.0])
+
+
+@pytest.mark.parametrize("header", ["kWh", "home-6 [kWh]"])
 @pytest.mark.parametrize("factor", [1.0, 0.0, -1.0])
-def test_a_file_of_export_is_rejected_once_its_twin_is_removed(street, factor):
-    twin = drop(street, "home-6_import.csv", {"kWh": _LOADS[4].round(3)})
-    drop(street, "home-6_export.csv", {"kWh": factor * _LOADS[3].round(3)})
+def test_a_file_of_export_is_rejected_once_its_twin_is_removed(street, factor, header):
+    twin = drop(street, "home-6_import.csv", {header: _LOADS[4].round(3)})
+    drop(street, "home-6_export.csv", {header: factor * _LOADS[3].round(3)})
     files = MeterFiles(street.settings("operator"), "Europe/Berlin")
     files.refresh()
     assert not files.errors()

@@ -13,7 +13,7 @@ from veilgrid.grid.network import Floats
 from veilgrid.scenario.meters import faults
 from veilgrid.scenario.meters.channels import UNIT_ADVICE, Channel
 from veilgrid.scenario.meters.model import Meter, MeterOptions, Quality
-from veilgrid.scenario.meters.naming import name_of_file, twins_of
+from veilgrid.scenario.meters.naming import name_of_file
 from veilgrid.scenario.meters.resampling import Series, combine
 from veilgrid.scenario.meters.settings import FileSettings, advise
 from veilgrid.scenario.meters.times import DAY, wall_times
@@ -267,13 +267,6 @@ class Assembler:
     def _check_not_solar(self, series: Series, *, is_alone: bool) -> None:
         """Reject a series without a clear direction that looks like feed-in, and warn of others."""
         channel = series.channel
-        may_lack_twin = self.options.other_files and twins_of(channel.file)
-        is_balance = (series.kwh < 0).any() and (series.kwh > 0).any()
-        if may_lack_twin and not (channel.label.role or channel.is_table or is_balance):
-            problem = "may be feed-in, but has no file beside it with import in place of export"
-            advice = f'add that file; or, {_direction_setting(series, "export")}, or with "net"'
-            self.diagnostics.add_error(series.location(), problem, advice)
-            return
         if (
             channel.label.role == "net"
             or self.options.direction

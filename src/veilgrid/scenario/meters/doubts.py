@@ -10,7 +10,7 @@ import numpy as np
 from veilgrid.scenario.downloads.time_columns import split_words
 from veilgrid.scenario.meters.channels import Channel
 from veilgrid.scenario.meters.model import Meter, MeterOptions
-from veilgrid.scenario.meters.naming import name_of_file
+from veilgrid.scenario.meters.naming import name_of_file, role_of_file, twins_of
 from veilgrid.scenario.meters.settings import advise
 from veilgrid.tables.diagnostics import Diagnostics, format_names
 from veilgrid.tables.encoding import fold_name
@@ -106,6 +106,38 @@ def _reject(channel: Channel, columns: Sequence[Channel], diagnostics: Diagnosti
         'are members of their own, write direction = "net" there'
     )
     diagnostics.add_error(f"{channel.file} column {channel.column}", problem, advice)
+
+
+def check_directions(
+    by_meter: Mapping[str, list[Channel]], other_files: Sequence[str], diagnostics: Diagnostics
+) -> dict[str, list[Channel]]:
+    """Take a direction from the name of a file whose columns state none, or reject the file.
+
+    This is for files that are read one at a time. Read as net demand, a file of one direction
+    would replace the readings of the other without a conflict.
+    """
+    channels = [channel for group in by_meter.values() for channel in group]
+    roles: dict[str, str] = {}
+    for file in {c.file for c in channels} - {c.file for c in channels if c.label.role}:
+        series = [channel.kwh for channel in channels if channel.file == file]
+        if any((kwh < 0).any() and (kwh > 0).any() for kwh in series):
+            continue
+        role, twins = role_of_file(file, other_files), twins_of(file)
+        if not twins.isdisjoint(map(str.casefold, other_files)):
+            roles[file] = "export"
+        elif role in ("import", "consumption"):
+            roles[file] = "" if any((kwh < 0).any() for kwh in series) else "import"
+        elif twins or role == "export":
+            problem = "may be feed-in by its name, but its columns state no direction"
+            setting = advise(file, 'direction = "export"')
+            diagnostics.add_error(file, problem, f'if it is, {setting}; otherwise "net"')
+    return {
+        name: [
+            replace(c, label=replace(c.label, role=c.label.role or roles.get(c.file, "")))
+            for c in group
+        ]
+        for name, group in by_meter.items()
+    }
 
 
 def warn_of_copies(meters: Sequence[Meter], diagnostics: Diagnostics) -> None:

@@ -65,7 +65,7 @@ def twins_of(file: str) -> set[str]:
     return {folder + twin, folder.replace("export", "import") + twin}
 
 
-def _role_of_file(file: str, files: Sequence[str]) -> str:
+def role_of_file(file: str, files: Sequence[str]) -> str:
     """Return the role in a file's name. ``export`` also means a download, unless it has a twin."""
     if not twins_of(file).isdisjoint(map(str.casefold, files)):
         return "export"
@@ -101,7 +101,7 @@ def group_by_meter(
             if file in stems:
                 name = channel.settings.name or _name_of_export(file, stems, points, by_file)
                 name = spellings.setdefault(fold_name(name), name)
-                role = label.role or (_role_of_file(file, files) if len(own) == 1 else "")
+                role = label.role or (role_of_file(file, files) if len(own) == 1 else "")
                 label = replace(label, identifier=points[file], role=role)
             meters.setdefault(name or name_of_file(file), []).append(replace(channel, label=label))
     return meters
