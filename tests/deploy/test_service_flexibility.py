@@ -415,19 +415,62 @@ def test_a_deleted_event_leaves_a_later_request_by_command_in_force(linked):
 @pytest.mark.parametrize("deleted", [("EXPORT", 10.0), ("IMPORT", 18.0)])
 def test_an_event_that_remains_after_a_deletion_yields_to_a_command(linked, deleted, is_scheduled):
     street, vtn = Street(linked.path), linked.vtn
-    vtn.publish("IMPORT", 20.0, street.now_s, 60)
     vtn.publish(*deleted, street.now_s, 60)
+    vtn.publish("IMPORT", 20.0, street.now_s, 60)
     start = {"start": datetime.fromtimestamp(street.now_s + 1200, UTC).isoformat()}
     street.run(35)
     command = street.request(import_max=16.0, minutes=30, **(start if is_scheduled else {}))
     street.run(70)
-    vtn.events = vtn.events[:1]
+    vtn.events = vtn.events[1:]
     street.run(190)
     timeline = timeline_at(street.log.state, street.now_s)
     *before, kept, after = (part for part in timeline if part.end_s > street.now_s)
     assert (kept, after.start_s, len(before)) == (command, command.end_s, is_scheduled)
     assert {part.limits_kw for part in (*before, after)} == {(20.0, np.inf)}
     assert not street.warning("openadr")
+
+
+def limits_by_minute(street, start_s):
+    timeline = timeline_at(street.log.state, street.now_s)
+    parts = (request_at(timeline, start_s + 60 * minute) for minute in range(10, 60, 10))
+    return [part and part.import_max_kw for part in parts]
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+@pytest.mark.parametrize("delay_s", [40, 480])
+def test_the_end_of_one_of_two_events_leaves_a_command_in_force(linked, delay_s, is_deleted):
+    street, vtn = Street(linked.path), linked.vtn
+    vtn.publish("IMPORT", 20.0, start_s := street.now_s, 60)
+    vtn.publish("EXPORT", 10.0, start_s, 6)
+    street.run(35)
+    start = datetime.fromtimestamp(start_s + delay_s, UTC).isoformat()
+    command = street.request(import_max=16.0, minutes=30, start=start)
+    street.run(70)
+    vtn.events = vtn.events[: 2 - is_deleted]
+    street.run(480)
+    assert command in timeline_at(street.log.state, street.now_s)
+    street.now_s = command.end_s - 60
+    street.run(60)
+    assert limits_by_minute(street, start_s) == [16, 16, 16, 20, 20]
+
+
+def test_a_cancellation_yields_only_to_a_new_limit(linked):
+    street, vtn = Street(linked.path), linked.vtn
+    vtn.publish("IMPORT", 20.0, start_s := street.now_s, 60)
+    vtn.publish("EXPORT", 10.0, start_s, 60)
+    street.run(35)
+    street.request(import_max=16.0, minutes=30)
+    street.run(70)
+    vtn.events = vtn.events[:1]
+    street.run(130)
+    street.request(cancel=True)
+    street.run(130)
+    assert limits_by_minute(street, start_s) == [None] * 5
+    assert "it was cancelled" in street.warning("openadr")
+    vtn.publish("IMPORT", 12.0, start_s, 25)
+    vtn.events.reverse()  # The first event has priority.
+    street.run(70)
+    assert limits_by_minute(street, start_s) == [12, 12, None, None, None]
 
 
 def test_the_factor_of_the_source_scales_an_event(linked):

@@ -125,8 +125,8 @@ def parse_firm(values: Sequence[float]) -> list[Firm]:
     ]
 
 
-def build_timeline(requests: Iterable[Request]) -> list[Request]:
-    """Return the requests in force, in the order of time and without overlaps.
+def overlay(requests: Iterable[Request]) -> list[Request]:
+    """Return requests and cancellations in the order of time and without overlaps.
 
     Where two overlap, the later in ``requests`` holds.
     """
@@ -135,7 +135,12 @@ def build_timeline(requests: Iterable[Request]) -> list[Request]:
         before = [replace(old, end_s=min(old.end_s, new.start_s)) for old in parts]
         after = [replace(old, start_s=max(old.start_s, new.end_s)) for old in parts]
         parts = [part for part in (*before, new, *after) if part.end_s > part.start_s]
-    return [part for part in parts if min(part.limits_kw) < math.inf]
+    return parts
+
+
+def build_timeline(requests: Iterable[Request]) -> list[Request]:
+    """Return the limits in force: the :func:`overlay` without its cancellations."""
+    return [part for part in overlay(requests) if min(part.limits_kw) < math.inf]
 
 
 def limit_hours(

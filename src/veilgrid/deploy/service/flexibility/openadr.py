@@ -12,6 +12,7 @@ from veilgrid.control.flexibility.terms import (
     QUARTER_S,
     Request,
     build_timeline,
+    overlay,
     parse_firm,
     request_at,
 )
@@ -95,20 +96,24 @@ def _reports(events: list[Any], name: str, view: OperatorView) -> Iterator[dict[
         yield from shortfall_reports(events, name, view.shortfall_s, view.shortfall_kw)
 
 
-def _only_lifts(wanted: Request | None, present: Request | None) -> bool:
-    """Return whether a change makes no limit tighter."""
-    if wanted is None or present is None:
-        return wanted is None
-    pairs = zip(wanted.limits_kw, present.limits_kw, strict=True)
-    return all(new >= old for new, old in pairs)
+def _is_tighter(new: list[Request], old: list[Request], time_s: float) -> bool:
+    """Return whether one timeline has a lower limit than another at a time, in either direction."""
+    parts = request_at(new, time_s), request_at(old, time_s)
+    new_kw, old_kw = (part.limits_kw if part else (math.inf, math.inf) for part in parts)
+    return new_kw[0] < old_kw[0] or new_kw[1] < old_kw[1]
 
 
 class OpenAdrService(Service):
-    """Polls a server, and submits the differences between its limits and the log."""
+    """Polls a server, and submits the differences between its limits and the log.
+
+    A command, also one that cancels, replaces the limits that the server had asked for before it.
+    Within its span, only a limit that is lower than those is submitted.
+    """
 
     def __init__(self, context: Context, poll: OpenAdrServer) -> None:
         self._context, self._poll, self._poll_s = context, poll, -math.inf
         self._limits: list[Request] | None = None
+        self._replaced: dict[Request, list[Request]] = {}
         self._pending: Submit | None = None
 
     def due_s(self) -> float:
@@ -127,23 +132,32 @@ class OpenAdrService(Service):
         """Take the result of a poll. If it has failed, the last known limits still apply."""
         if isinstance(event, Computed):
             limits, problem, wait_s = event.value
-            self._limits = self._limits if limits is None else limits
+            previous, self._limits = self._limits, self._limits if limits is None else limits
             self._poll_s = self._context.clock() + max(POLL_S, min(wait_s, _WAIT_MAX_S))
             is_offered = self._context.settings.deployment.flexibility is not None
             problems = (
                 problem * is_offered,
-                "" if self._limits is None else self._follow(self._limits),
+                "" if self._limits is None else self._follow(self._limits, previous),
             )
             self._context.status.set_warning("openadr", "; ".join(filter(None, problems)))
         return []
 
-    def _follow(self, limits: list[Request]) -> str:
-        """Submit the next difference between the limits and the log; return any problem."""
+    def _follow(self, limits: list[Request], previous: list[Request] | None) -> str:
+        """Submit the next difference between the limits and the log; return any problem.
+
+        ``previous`` are the limits of the poll before, or None after a start.
+        """
         log, me, now_s = self._context.log, self._context.settings.node, self._context.clock()
         settings, state = settings_at(log.state, now_s), log.state
         if settings is None or me not in settings.sources:
             problem = f"its limits are ignored, because flexibility.sources does not list {me}"
             return problem if limits else ""
+        earlier = confirmed_requests(state, add_days(state.day_at(now_s), -1))
+        self._replaced = {
+            request: self._replaced.get(request, limits if previous is None else previous)
+            for request in earlier
+            if request.name != REQUEST_NAME
+        }
         pending, self._pending = self._pending, None
         if pending is not None and state.decided(pending.topic) is None:
             if (rejection := log.rejection(pending)) is not None:
@@ -152,34 +166,34 @@ class OpenAdrService(Service):
             log.submit(pending)
             return "a request waits for the log; check that the parties are running"
         first_s = earliest_start_s(state, now_s)
-        earlier = confirmed_requests(state, add_days(state.day_at(now_s), -1))
-        known = build_timeline(request for request in earlier if request.name == REQUEST_NAME)
-        others = [part for part in build_timeline(earlier) if part.name != REQUEST_NAME]
         period_s = self._context.settings.deployment.signal_period_s
-        edges = {s for part in (*limits, *known) for s in (part.start_s, part.end_s)}
+        known = build_timeline(request for request in earlier if request.name == REQUEST_NAME)
+        commands = [part for part in overlay(earlier) if part.name != REQUEST_NAME]
+        edges = {s for part in (*limits, *known, *commands) for s in (part.start_s, part.end_s)}
         due_s = {s for s in edges if first_s < s <= first_s + LEAD_S}
-        due_s |= {
+        due_s |= {  # A deleted event must not return after a command if this process is down then.
             end_s
-            for end_s in (part.end_s for part in others)
-            if end_s > first_s and _only_lifts(request_at(limits, end_s), request_at(known, end_s))
+            for end_s in (part.end_s for part in commands)
+            if end_s > first_s and not _is_tighter(limits, known, end_s)
         }
         for time_s in (first_s, *sorted(period_s * math.ceil(s / period_s) for s in due_s)):
             wanted, present = request_at(limits, time_s), request_at(known, time_s)
-            if (wanted and wanted.limits_kw) == (present and present.limits_kw):
+            latest = request_at(earlier[::-1], time_s)
+            if latest in self._replaced:
+                if not _is_tighter(limits, self._replaced[latest], time_s):
+                    continue
+            elif (wanted and wanted.limits_kw) == (present and present.limits_kw):
                 continue
-            if _only_lifts(wanted, present) and request_at(others, time_s):
-                continue  # The end of an event cancels no request that has replaced it.
-            ends_s = [part.start_s for part in (*limits, *others) if part.start_s > time_s]
-            ends_s += [time_s + DURATION_MAX_S, *(part.end_s for part in known[-1:])]
+            ends_s = [time_s + DURATION_MAX_S, *(part.end_s for part in known[-1:])]
             request = wanted or Request(REQUEST_NAME, time_s, min(ends_s))
-            if _only_lifts(wanted, present):
-                later_s = [part.start_s for part in others if part.start_s > time_s]
-                request = replace(request, end_s=min([request.end_s, *later_s]))
+            starts_s = [part.start_s for part in (*limits, *commands) if part.start_s > time_s]
+            request = replace(request, start_s=time_s, end_s=min([request.end_s, *starts_s]))
             if request.problem:
                 return f"an event is ignored, because {request.problem}"
-            self._pending = submission_of(state, replace(request, start_s=time_s))
+            self._pending = submission_of(state, request)
             log.submit(self._pending)
             return ""
-        if request_at(known, now_s) and not request_at(timeline_at(state, now_s), now_s):
+        is_due = request_at(limits, now_s) and request_at([*known, *commands], now_s)
+        if is_due and not request_at(timeline_at(state, now_s), now_s):
             return "an event is not followed: it was cancelled, or exceeds hours_per_day_max"
         return ""
