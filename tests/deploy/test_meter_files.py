@@ -571,19 +571,20 @@ def test_tables_of_import_and_export_do_not_replace_each_other(street, meters, o
     assert supplied_kwh(street, "home-6") == pytest.approx([own.sum() for own in kwh.values()])
 
 
-def test_a_table_that_may_be_feed_in_by_its_name_is_rejected(street):
-    drop(street, "Einspeisung_kwh.csv", {"home-5": _LOADS[3], "home-6": _LOADS[4]})
+@pytest.mark.parametrize("header", ["home-5", "home-5 export"])
+@pytest.mark.parametrize("name", ["Einspeisung", "Erzeugung", "export"])
+def test_a_table_that_may_be_feed_in_by_its_name_is_rejected(street, name, header):
+    drop(street, f"{name}_kwh.csv", {header: _LOADS[3] - 1.0, "home-6": _LOADS[4]})
     files = MeterFiles(street.settings("operator"), "Europe/Berlin")
     files.refresh()
     assert "may be feed-in" in str(files.errors()[0])
 
 
-def test_a_download_with_feed_in_on_another_day_is_net_demand(street):
-    path = drop(street, "home-6_export.csv", {"kWh": _LOADS[4].round(3)})
-    later = drop(street, "later.csv", {"kWh": -_LOADS[3].round(3)}, DAY + timedelta(1))
-    path.write_text(path.read_text() + later.read_text().partition("\n")[2])
-    later.unlink()
-    assert supplied_kwh(street, "home-6") == pytest.approx([_LOADS[4].round(3).sum(), 0.0])
+def test_another_meters_column_does_not_change_a_direction(street):
+    drawn, fed_in = _LOADS[4].round(3), _LOADS[3].round(3)
+    drop(street, "export_kwh.csv", {"home-5 export": fed_in, "home-6": fed_in})
+    drop(street, "import_kwh.csv", {"home-5": np.append(drawn[1:], -0.001), "home-6": drawn})
+    assert supplied_kwh(street, "home-6") == pytest.approx([drawn.sum(), fed_in.sum()])
 
 
 @pytest.mark.parametrize("header", ["kWh", "home-6 [kWh]"])

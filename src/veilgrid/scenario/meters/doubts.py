@@ -111,33 +111,27 @@ def _reject(channel: Channel, columns: Sequence[Channel], diagnostics: Diagnosti
 def check_directions(
     by_meter: Mapping[str, list[Channel]], other_files: Sequence[str], diagnostics: Diagnostics
 ) -> dict[str, list[Channel]]:
-    """Take a direction from the name of a file whose columns state none, or reject the file.
+    """Take a meter's direction from its file's name if no column states it, or reject the file.
 
     This is for files that are read one at a time. Read as net demand, a file of one direction
     would replace the readings of the other without a conflict.
     """
-    channels = [channel for group in by_meter.values() for channel in group]
-    roles: dict[str, str] = {}
-    for file in {c.file for c in channels} - {c.file for c in channels if c.label.role}:
-        series = [channel.kwh for channel in channels if channel.file == file]
-        if any((kwh < 0).any() and (kwh > 0).any() for kwh in series):
+    checked, unclear = dict(by_meter), set[str]()
+    for name, group in by_meter.items():
+        if any(channel.label.role for channel in group):
             continue
+        file = group[0].file
         role, twins = role_of_file(file, other_files), twins_of(file)
-        if not twins.isdisjoint(map(str.casefold, other_files)):
-            roles[file] = "export"
-        elif role in ("import", "consumption"):
-            roles[file] = "" if any((kwh < 0).any() for kwh in series) else "import"
-        elif twins or role == "export":
-            problem = "may be feed-in by its name, but its columns state no direction"
-            setting = advise(file, 'direction = "export"')
-            diagnostics.add_error(file, problem, f'if it is, {setting}; otherwise "net"')
-    return {
-        name: [
-            replace(c, label=replace(c.label, role=c.label.role or roles.get(c.file, "")))
-            for c in group
-        ]
-        for name, group in by_meter.items()
-    }
+        has_twin = not twins.isdisjoint(map(str.casefold, other_files))
+        if has_twin or role in ("import", "consumption"):
+            checked[name] = [replace(c, label=replace(c.label, role=role)) for c in group]
+        elif twins or role in ("export", "generation"):
+            unclear.add(file)
+    for file in sorted(unclear):
+        problem = "may be feed-in by its name, but has a column that states no direction"
+        setting = advise(file, 'direction = "export"')
+        diagnostics.add_error(file, problem, f'if it is, {setting}; otherwise "net"')
+    return checked
 
 
 def warn_of_copies(meters: Sequence[Meter], diagnostics: Diagnostics) -> None:
