@@ -186,7 +186,8 @@ class Assembler:
                 drawn = replace(balance, kwh=balance.kwh.clip(min=0))
         if drawn is None and (drawn := load or plain):
             self._check_not_solar(drawn, is_alone=not fed_in)
-        if drawn and not fed_in and (drawn is plain or (drawn.kwh < 0).any()):
+        may_be_net = not self.options.other_files  # Another file may hold the feed-in.
+        if drawn and not fed_in and (drawn is plain or (may_be_net and (drawn.kwh < 0).any())):
             self._check_import(drawn, is_net=True, is_stated=drawn is not plain)
             return {"net": drawn}
         if drawn:

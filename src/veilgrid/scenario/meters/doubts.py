@@ -9,6 +9,7 @@ import numpy as np
 
 from veilgrid.scenario.downloads.time_columns import split_words
 from veilgrid.scenario.meters.channels import Channel
+from veilgrid.scenario.meters.labels import is_plant
 from veilgrid.scenario.meters.model import Meter, MeterOptions
 from veilgrid.scenario.meters.naming import name_of_file, role_of_file, twins_of
 from veilgrid.scenario.meters.settings import advise
@@ -122,10 +123,11 @@ def check_directions(
             continue
         file = group[0].file
         role, twins = role_of_file(file, other_files), twins_of(file)
+        words = split_words(file.rpartition("/")[2]).split()
         has_twin = not twins.isdisjoint(map(str.casefold, other_files))
         if has_twin or role in ("import", "consumption"):
             checked[name] = [replace(c, label=replace(c.label, role=role)) for c in group]
-        elif twins or role in ("export", "generation"):
+        elif twins or role in ("export", "generation") or any(map(is_plant, words)):
             unclear.add(file)
     for file in sorted(unclear):
         problem = "may be feed-in by its name, but has a column that states no direction"
