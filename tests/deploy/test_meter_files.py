@@ -572,7 +572,7 @@ def test_tables_of_import_and_export_do_not_replace_each_other(street, meters, o
 
 
 @pytest.mark.parametrize("header", ["home-5", "home-5 export"])
-@pytest.mark.parametrize("name", ["Einspeisung", "Erzeugung", "export", "PV"])
+@pytest.mark.parametrize("name", ["Einspeisung", "Erzeugung", "export", "PV1", "Solaranlage"])
 def test_a_table_that_may_be_feed_in_by_its_name_is_rejected(street, name, header):
     drop(street, f"{name}_kwh.csv", {header: _LOADS[3] - 1.0, "home-6": _LOADS[4]})
     files = MeterFiles(street.settings("operator"), "Europe/Berlin")
@@ -588,10 +588,11 @@ def test_another_meters_column_does_not_change_a_direction(street):
         assert supplied_kwh(street, meter) == pytest.approx([drawn.sum(), fed_in.sum()])
 
 
-@pytest.mark.parametrize("header", ["home-6", "home-6 import"])
+@pytest.mark.parametrize("header", ["home-6", "home-6 import", "home-6 consumption"])
 def test_a_negative_import_does_not_erase_the_feed_in_of_another_file(street, header):
     drop(street, "export_kwh.csv", {"home-6": _LOADS[3].round(3)})
-    drop(street, "import_kwh.csv", {header: np.append(_LOADS[4][1:].round(3), -0.001)})
+    generation = {"home-6 generation": _LOADS[3].round(3)} if "consumption" in header else {}
+    drop(street, "import_kwh.csv", {header: np.append(_LOADS[4][1:].round(3), -0.001)} | generation)
     files = MeterFiles(street.settings("operator"), "Europe/Berlin")
     files.refresh()
     assert "has another sign" in str(files.errors()[0])

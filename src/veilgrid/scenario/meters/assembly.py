@@ -56,6 +56,10 @@ class Assembler:
             for role, own in by_role.items()
         }
         generation, load = series.get("generation"), series.get("consumption")
+        if self.options.other_files:  # Read as net demand, it would erase another file's feed-in.
+            for drawn_series in filter(None, (series.get("import"), load)):
+                if (is_negative := drawn_series.kwh < 0).any():
+                    self._reject_sign(drawn_series, is_negative)
         is_load_known = load is not None and ("import" in series or generation is not None)
         flows = self._flows(series)
         if len(flows) == 2:
@@ -186,8 +190,7 @@ class Assembler:
                 drawn = replace(balance, kwh=balance.kwh.clip(min=0))
         if drawn is None and (drawn := load or plain):
             self._check_not_solar(drawn, is_alone=not fed_in)
-        may_be_net = not self.options.other_files  # Another file may hold the feed-in.
-        if drawn and not fed_in and (drawn is plain or (may_be_net and (drawn.kwh < 0).any())):
+        if drawn and not fed_in and (drawn is plain or (drawn.kwh < 0).any()):
             self._check_import(drawn, is_net=True, is_stated=drawn is not plain)
             return {"net": drawn}
         if drawn:

@@ -9,7 +9,6 @@ import numpy as np
 
 from veilgrid.scenario.downloads.time_columns import split_words
 from veilgrid.scenario.meters.channels import Channel
-from veilgrid.scenario.meters.labels import is_plant
 from veilgrid.scenario.meters.model import Meter, MeterOptions
 from veilgrid.scenario.meters.naming import name_of_file, role_of_file, twins_of
 from veilgrid.scenario.meters.settings import advise
@@ -20,6 +19,7 @@ _QUANTITY: Final = re.compile(
     r"\b([ée]nerg(y|ie|ia|ía)|index|puissance|leistung|power|stroo?m|electricity|[km]?wh|"
     r"volume|menge|arbeit)\b"
 )
+_PLANT_FILE: Final = re.compile(r"\b(pv|solar|[fp]h?otovolta)")
 
 
 def check_names(
@@ -123,11 +123,11 @@ def check_directions(
             continue
         file = group[0].file
         role, twins = role_of_file(file, other_files), twins_of(file)
-        words = split_words(file.rpartition("/")[2]).split()
+        words = split_words(file.rpartition("/")[2])
         has_twin = not twins.isdisjoint(map(str.casefold, other_files))
         if has_twin or role in ("import", "consumption"):
             checked[name] = [replace(c, label=replace(c.label, role=role)) for c in group]
-        elif twins or role in ("export", "generation") or any(map(is_plant, words)):
+        elif twins or role in ("export", "generation") or _PLANT_FILE.search(words):
             unclear.add(file)
     for file in sorted(unclear):
         problem = "may be feed-in by its name, but has a column that states no direction"
