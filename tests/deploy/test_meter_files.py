@@ -630,3 +630,16 @@ def test_a_file_of_export_is_feed_in_beside_its_twin(street, first, folder):
     assert not errors
     assert sum(readings.drawn) / 1e6 == pytest.approx(kwh["import"].sum())
     assert sum(readings.fed_in) / 1e6 == pytest.approx(noon.sum())
+
+
+@pytest.mark.parametrize("header", ["home-6", "home-6 consumption"])
+def test_generation_is_not_subtracted_from_net_demand(street, header):
+    net_kwh = (_LOADS[4] - 4 * SUN).round(3)
+    path = drop(street, "a_kwh.csv", {header: net_kwh, "home-6 generation": (4 * SUN).round(3)})
+    files = MeterFiles(street.settings("operator"), "Europe/Berlin")
+    files.refresh()
+    setting = f'columns = {{ "{header}" = "net" }}'
+    assert setting in str(files.errors()[0])
+    path.with_name("meters.toml").write_text(f"[[meter]]\n{setting}\n")
+    expected = [net_kwh.clip(min=0).sum(), -net_kwh.clip(max=0).sum()]
+    assert supplied_kwh(street, "home-6") == pytest.approx(expected)

@@ -180,9 +180,7 @@ class Assembler:
                 problem = "is generation, of which only a part may have been fed in"
                 self._reject_direction(generation, problem)
                 return {"export": generation}
-            problem = f"minus {generation.channel.column} is read as the net demand"
-            self.diagnostics.add_warning(load.location(), problem)
-            return {"net": _difference(load, generation)}
+            return {"net": self._net_demand(load, generation)}
         if load and generation and fed_in and not drawn:
             balance = _difference(load, _difference(generation, fed_in))
             # If the balance is negative, the consumption is not the total but the import itself.
@@ -197,6 +195,21 @@ class Assembler:
             self._check_import(drawn, is_net=False, is_stated=True)
         flows = {"import": drawn, "export": fed_in}
         return {role: own for role, own in flows.items() if own}
+
+    def _net_demand(self, demand: Series, generation: Series) -> Series:
+        """Subtract a meter's generation, unless its other column is the net demand already."""
+        role, column = demand.channel.label.role, generation.channel.column
+        if role == "net":
+            problem = f"is not read, because {demand.channel.column} is the net demand"
+            self.diagnostics.add_warning(generation.location(), problem)
+            return demand
+        if not role and (is_negative := demand.kwh < 0).any():
+            problem = f"is negative, so {column} may have been subtracted already"
+            advice = f"if so, {_direction_setting(demand, 'net')}; otherwise correct it"
+            self.diagnostics.add_error(demand.location(int(is_negative.argmax())), problem, advice)
+        problem = f"minus {column} is read as the net demand"
+        self.diagnostics.add_warning(demand.location(), problem)
+        return _difference(demand, generation)
 
     def _check_import(self, series: Series, *, is_net: bool, is_stated: bool) -> None:
         """Report an import that is only a remainder, or that has negative values."""
