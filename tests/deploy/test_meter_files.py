@@ -643,3 +643,11 @@ def test_generation_is_not_subtracted_from_net_demand(street, header):
     path.with_name("meters.toml").write_text(f"[[meter]]\n{setting}\n")
     expected = [net_kwh.clip(min=0).sum(), -net_kwh.clip(max=0).sum()]
     assert supplied_kwh(street, "home-6") == pytest.approx(expected)
+
+
+def test_generation_alone_does_not_replace_the_feed_in_of_another_file(street):
+    drop(street, "a_kwh.csv", {"home-6": (_LOADS[4] - 4 * SUN).round(3)})
+    drop(street, "b_kwh.csv", {"home-5": _LOADS[3], "home-6 generation": (4 * SUN).round(3)})
+    files = MeterFiles(street.settings("operator"), "Europe/Berlin")
+    files.refresh()
+    assert "only a part may have been fed in" in str(files.errors()[0])

@@ -480,3 +480,18 @@ def test_a_value_with_an_invalid_status_is_missing():
     status = np.where(np.arange(len(HOURS)) == 7, "ungültig", "gültig")
     meter = read(table(usage=with_value(ANNA, 7, 0), Status=status), "a_kwh.csv").meters["a"]
     assert np.flatnonzero(meter.quality == Quality.MISSING).tolist() == [7]
+
+
+@pytest.mark.parametrize("header", ["anna", "anna consumption", "anna balance"])
+def test_net_demand_beside_generation_is_rejected_until_it_is_stated(header):
+    text = table(**{header: (ANNA - SUN).round(3), "anna generation": SUN, "ben": BEN})
+    with pytest.raises(InputError, match=header):
+        read(text)
+    data = read(text, settings=f'columns = {{ "{header}" = "net" }}')
+    assert list(data.meters) == ["anna", "ben"]
+    assert_energy(data.meters["anna"], (ANNA - SUN).clip(min=0), (SUN - ANNA).clip(min=0))
+
+
+def test_the_option_for_the_direction_applies_beside_generation():
+    data = read(table(anna=ANNA, anna_generation=SUN, ben=BEN), direction="net")
+    assert_energy(data.meters["anna"], ANNA)

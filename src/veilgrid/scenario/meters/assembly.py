@@ -109,7 +109,9 @@ class Assembler:
             and not (channel.is_table and self.options.direction == "export" and roles == {""})
         ):
             return self.options.direction
-        if roles == {"generation"} and channel.label.name not in ("", channel.label.identifier):
+        is_named = channel.label.name not in ("", channel.label.identifier)
+        # Where files are read one at a time, another one may hold the rest of the meter.
+        if roles == {"generation"} and is_named and not self.options.other_files:
             problem = f"is the only series of {channel.label.name}, so it is read as feed-in"
             self.diagnostics.add_warning(f"{channel.file} column {channel.column}", problem)
             return "export"
@@ -199,14 +201,17 @@ class Assembler:
     def _net_demand(self, demand: Series, generation: Series) -> Series:
         """Subtract a meter's generation, unless its other column is the net demand already."""
         role, column = demand.channel.label.role, generation.channel.column
-        if role == "net":
+        if (role or self.options.direction) == "net":
             problem = f"is not read, because {demand.channel.column} is the net demand"
             self.diagnostics.add_warning(generation.location(), problem)
             return demand
-        if not role and (is_negative := demand.kwh < 0).any():
+        # Loggers derive consumption from two meters, so it can be slightly negative.
+        noise_kwh = 0.01 * np.nansum(np.abs(demand.kwh)) if role else 0.0
+        if np.nansum(demand.kwh.clip(max=0)) < -noise_kwh:
             problem = f"is negative, so {column} may have been subtracted already"
             advice = f"if so, {_direction_setting(demand, 'net')}; otherwise correct it"
-            self.diagnostics.add_error(demand.location(int(is_negative.argmax())), problem, advice)
+            place = demand.location(int(np.nanargmin(demand.kwh)))
+            self.diagnostics.add_error(place, problem, advice)
         problem = f"minus {column} is read as the net demand"
         self.diagnostics.add_warning(demand.location(), problem)
         return _difference(demand, generation)

@@ -87,9 +87,13 @@ def _with_owner(channel: Channel, siblings: Sequence[Channel], diagnostics: Diag
         )
         if not (other.label.role and is_extended) or re.search(r"\d", "".join({*words} - {*owner})):
             continue
-        if channel.settings.columns.get(channel.column) in ("import", "export"):
+        stated, is_plant = (
+            channel.settings.columns.get(channel.column),
+            other.label.role == "generation",
+        )
+        if stated in ("import", "export") or (stated and is_plant):
             return replace(channel, label=replace(label, name=other.label.name))
-        if not label.role and not (channel.kwh < 0).any():
+        if not label.role and (is_plant or not (channel.kwh < 0).any()):
             _reject(channel, [other, channel], diagnostics)
     return channel
 
