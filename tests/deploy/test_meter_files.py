@@ -645,9 +645,10 @@ def test_generation_is_not_subtracted_from_net_demand(street, header):
     assert supplied_kwh(street, "home-6") == pytest.approx(expected)
 
 
-def test_generation_alone_does_not_replace_the_feed_in_of_another_file(street):
+@pytest.mark.parametrize("kw", [4, -4])
+def test_generation_alone_does_not_replace_the_feed_in_of_another_file(street, kw):
     drop(street, "a_kwh.csv", {"home-6": (_LOADS[4] - 4 * SUN).round(3)})
-    drop(street, "b_kwh.csv", {"home-5": _LOADS[3], "home-6 generation": (4 * SUN).round(3)})
+    drop(street, "b_kwh.csv", {"home-5": _LOADS[3], "home-6 generation": (kw * SUN).round(3)})
     files = MeterFiles(street.settings("operator"), "Europe/Berlin")
     files.refresh()
     assert "only a part may have been fed in" in str(files.errors()[0])

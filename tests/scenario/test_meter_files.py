@@ -482,7 +482,7 @@ def test_a_value_with_an_invalid_status_is_missing():
     assert np.flatnonzero(meter.quality == Quality.MISSING).tolist() == [7]
 
 
-@pytest.mark.parametrize("header", ["anna", "anna consumption", "anna balance"])
+@pytest.mark.parametrize("header", ["anna", "anna consumption"])
 def test_net_demand_beside_generation_is_rejected_until_it_is_stated(header):
     text = table(**{header: (ANNA - SUN).round(3), "anna generation": SUN, "ben": BEN})
     with pytest.raises(InputError, match=header):
@@ -492,6 +492,15 @@ def test_net_demand_beside_generation_is_rejected_until_it_is_stated(header):
     assert_energy(data.meters["anna"], (ANNA - SUN).clip(min=0), (SUN - ANNA).clip(min=0))
 
 
-def test_the_option_for_the_direction_applies_beside_generation():
-    data = read(table(anna=ANNA, anna_generation=SUN, ben=BEN), direction="net")
+@pytest.mark.parametrize("names", [(), ("anna", "ben")])
+def test_generation_beside_a_column_that_may_be_its_meter_is_rejected(names):
+    text = table(anna_balance=(ANNA - SUN).round(3), anna_generation=SUN, ben=BEN)
+    with pytest.raises(InputError, match="rename that column to anna"):
+        read(text, names=names)
+    assert_energy(read(text, names=("anna", "anna balance")).meters["anna"], fed_in=SUN)
+
+
+@pytest.mark.parametrize("sign", [1, -1])
+def test_the_option_for_the_direction_applies_beside_generation(sign):
+    data = read(table(anna=ANNA, anna_generation=sign * SUN, ben=BEN), direction="net")
     assert_energy(data.meters["anna"], ANNA)

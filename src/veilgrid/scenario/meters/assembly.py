@@ -167,7 +167,9 @@ class Assembler:
         drawn, fed_in = series.get("import"), series.get("export")
         load, generation = series.get("consumption"), series.get("generation")
         plain = series.get("net") or series.get("")
-        if generation and not fed_in and np.nansum(generation.kwh) < 0:
+        is_net = plain and (plain.channel.label.role or self.options.direction) == "net"
+        is_in_doubt = is_net or (self.options.other_files and len(series) == 1)
+        if generation and not fed_in and np.nansum(generation.kwh) < 0 and not is_in_doubt:
             fed_in, generation = generation, None
         fed_in = fed_in and self._without_sign(fed_in)
         if plain and (drawn or load or ("net" in series and fed_in)):

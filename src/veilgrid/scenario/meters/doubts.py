@@ -36,6 +36,8 @@ def check_names(
     known, checked = {fold_name(name) for name in options.names}, []
     for file, own in by_file.items():
         names = {channel.label.name for channel in own}
+        if _rejects_lone_generation(own, known, diagnostics):
+            continue
         if not own[0].is_table or own[0].settings.name or known & {*map(fold_name, names)}:
             checked += own
         elif _describes_one_meter(file, by_file):
@@ -51,6 +53,40 @@ def check_names(
         else:
             checked += [_with_owner(channel, own, diagnostics) for channel in own]
     return checked
+
+
+def _rejects_lone_generation(
+    columns: Sequence[Channel], known: set[str], diagnostics: Diagnostics
+) -> bool:
+    """Reject ``anna generation`` beside ``anna balance``; alone, it would count as feed-in."""
+    if not columns[0].is_table or columns[0].settings.name:
+        return False
+    names = [channel.label.name for channel in columns]
+    plants = [c for c in columns if c.label.role == "generation" and names.count(c.label.name) == 1]
+    plants = [plant for plant in plants if plant.label.name]
+    pairs = [
+        (plant, other)
+        for plant in plants
+        for other in columns
+        if other.label.role in ("", "net")
+        and fold_name(other.label.name) not in known
+        and _extends(other.label.name, plant.label.name)
+    ]
+    for plant, other in pairs:
+        setting = advise(plant.file, f'columns = {{ "{plant.column}" = "export" }}')
+        diagnostics.add_error(
+            f"{plant.file} column {plant.column}",
+            f"may belong to one meter with {other.column}",
+            f"if so, rename that column to {plant.label.name}; if all is fed in, {setting}",
+        )
+    return bool(pairs)
+
+
+def _extends(name: str, owner: str) -> bool:
+    """Return whether a name is that of an owner with further words, none of which is a number."""
+    words, own = split_words(name).split(), split_words(owner).split()
+    is_longer = len(words) > len(own) and own in (words[: len(own)], words[-len(own) :])
+    return is_longer and not re.search(r"\d", "".join({*words} - {*own}))
 
 
 def _describes_one_meter(file: str, by_file: Mapping[str, Sequence[Channel]]) -> bool:
@@ -78,22 +114,12 @@ def _describes_one_meter(file: str, by_file: Mapping[str, Sequence[Channel]]) ->
 def _with_owner(channel: Channel, siblings: Sequence[Channel], diagnostics: Diagnostics) -> Channel:
     """Check a column such as ``Dirk Lieferung`` beside ``Dirk Bezug``."""
     label = channel.label
-    words = split_words(label.name).split()
     for other in siblings:
-        owner = split_words(other.label.name).split()
-        is_extended = len(words) > len(owner) and owner in (
-            words[: len(owner)],
-            words[-len(owner) :],
-        )
-        if not (other.label.role and is_extended) or re.search(r"\d", "".join({*words} - {*owner})):
+        if not (other.label.role and _extends(label.name, other.label.name)):
             continue
-        stated, is_plant = (
-            channel.settings.columns.get(channel.column),
-            other.label.role == "generation",
-        )
-        if stated in ("import", "export") or (stated and is_plant):
+        if channel.settings.columns.get(channel.column) in ("import", "export"):
             return replace(channel, label=replace(label, name=other.label.name))
-        if not label.role and (is_plant or not (channel.kwh < 0).any()):
+        if not label.role and not (channel.kwh < 0).any():
             _reject(channel, [other, channel], diagnostics)
     return channel
 
