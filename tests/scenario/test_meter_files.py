@@ -504,3 +504,20 @@ def test_generation_beside_a_column_that_may_be_its_meter_is_rejected(names):
 def test_the_option_for_the_direction_applies_beside_generation(sign):
     data = read(table(anna=ANNA, anna_generation=sign * SUN, ben=BEN), direction="net")
     assert_energy(data.meters["anna"], ANNA)
+
+
+@pytest.mark.parametrize("second", ["anna generation L2", "anna consumption"])
+def test_further_columns_do_not_hide_one_that_may_be_a_plants_meter(second):
+    columns = {"anna balance": (ANNA - SUN).round(3), "anna generation L1": SUN, second: ANNA}
+    with pytest.raises(InputError, match="may belong to one meter with anna balance"):
+        read(table(**columns))
+
+
+def test_the_option_for_net_demand_does_not_turn_a_plant_into_a_consumer():
+    assert_energy(read(table(mill_generation=SUN), direction="net").meters["mill"], fed_in=SUN)
+
+
+def test_negative_generation_is_feed_in_with_a_warning():
+    data = read(table(anna_import=ANNA, anna_generation=-SUN), warnings=(warnings := []))
+    assert_energy(data.meters["anna"], ANNA, SUN)
+    assert any("is negative, so it is read as feed-in" in warning for warning in warnings)

@@ -102,16 +102,19 @@ class Assembler:
     def _role(self, channel: Channel, siblings: Sequence[Channel]) -> str:
         """Apply the option for the direction to a channel whose file leaves it open."""
         roles = {other.label.role for other in siblings if other.file == channel.file}
-        is_open = roles in ({""}, {"generation"})
+        is_named = channel.label.name not in ("", channel.label.identifier)
+        is_plant = roles == {"generation"}
+        is_open = roles == {""} or (
+            is_plant and (not is_named or self.options.direction == "export")
+        )
         if (
             is_open
             and self.options.direction
             and not (channel.is_table and self.options.direction == "export" and roles == {""})
         ):
             return self.options.direction
-        is_named = channel.label.name not in ("", channel.label.identifier)
         # Where files are read one at a time, another one may hold the rest of the meter.
-        if roles == {"generation"} and is_named and not self.options.other_files:
+        if is_plant and is_named and not self.options.other_files:
             problem = f"is the only series of {channel.label.name}, so it is read as feed-in"
             self.diagnostics.add_warning(f"{channel.file} column {channel.column}", problem)
             return "export"
@@ -170,6 +173,11 @@ class Assembler:
         is_net = plain and (plain.channel.label.role or self.options.direction) == "net"
         is_in_doubt = is_net or (self.options.other_files and len(series) == 1)
         if generation and not fed_in and np.nansum(generation.kwh) < 0 and not is_in_doubt:
+            problem, advice = (
+                "is negative, so it is read as feed-in",
+                "reverse its sign if it is not",
+            )
+            self.diagnostics.add_warning(generation.location(), problem, advice)
             fed_in, generation = generation, None
         fed_in = fed_in and self._without_sign(fed_in)
         if plain and (drawn or load or ("net" in series and fed_in)):

@@ -36,7 +36,7 @@ def check_names(
     known, checked = {fold_name(name) for name in options.names}, []
     for file, own in by_file.items():
         names = {channel.label.name for channel in own}
-        if _rejects_lone_generation(own, known, diagnostics):
+        if _rejects_generation(own, known, diagnostics):
             continue
         if not own[0].is_table or own[0].settings.name or known & {*map(fold_name, names)}:
             checked += own
@@ -55,14 +55,14 @@ def check_names(
     return checked
 
 
-def _rejects_lone_generation(
+def _rejects_generation(
     columns: Sequence[Channel], known: set[str], diagnostics: Diagnostics
 ) -> bool:
-    """Reject ``anna generation`` beside ``anna balance``; alone, it would count as feed-in."""
+    """Reject ``anna generation`` beside ``anna balance``, which may be the same meter."""
     if not columns[0].is_table or columns[0].settings.name:
         return False
-    names = [channel.label.name for channel in columns]
-    plants = [c for c in columns if c.label.role == "generation" and names.count(c.label.name) == 1]
+    metered = {c.label.name for c in columns if c.label.role in ("import", "export")}
+    plants = [c for c in columns if c.label.role == "generation" and c.label.name not in metered]
     plants = [plant for plant in plants if plant.label.name]
     pairs = [
         (plant, other)
