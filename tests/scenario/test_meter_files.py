@@ -1,6 +1,7 @@
 """The meter reader: each layout and each kind of fault, against the series that made the file."""
 
 import gzip
+import re
 import zipfile
 from datetime import date
 
@@ -508,9 +509,23 @@ def test_the_option_for_the_direction_applies_beside_generation(sign):
 
 @pytest.mark.parametrize("second", ["anna generation L2", "anna consumption"])
 def test_further_columns_do_not_hide_one_that_may_be_a_plants_meter(second):
-    columns = {"anna balance": (ANNA - SUN).round(3), "anna generation L1": SUN, second: ANNA}
-    with pytest.raises(InputError, match="may belong to one meter with anna balance"):
-        read(table(**columns))
+    text = table(**{"anna annex": (BEN - SUN).round(3), "anna generation L1": SUN, second: ANNA})
+    with pytest.raises(InputError, match="may belong to one meter with anna annex") as caught:
+        read(text)
+    data = read(text, settings=re.search(r"columns = \{.*\}", str(caught.value))[0])
+    own = ANNA if "consumption" in second else -ANNA
+    np.testing.assert_allclose(data.meters["anna"].net_kwh, own - SUN, atol=1e-9)
+    np.testing.assert_allclose(data.meters["anna annex"].net_kwh, BEN - SUN, atol=1e-9)
+
+
+@pytest.mark.parametrize("direction", ["", "net"])
+def test_consumption_and_generation_in_two_tables_give_their_difference(direction):
+    files = {
+        "a_kwh.csv": table(anna_consumption=ANNA, ben=BEN, cafe=CAFE),
+        "b_kwh.csv": table(anna_generation=SUN, mill_generation=2 * SUN),
+    }
+    meter = read(files, direction=direction).meters["anna"]
+    assert_energy(meter, (ANNA - SUN).clip(min=0), (SUN - ANNA).clip(min=0))
 
 
 def test_the_option_for_net_demand_does_not_turn_a_plant_into_a_consumer():

@@ -113,8 +113,9 @@ class Assembler:
             and not (channel.is_table and self.options.direction == "export" and roles == {""})
         ):
             return self.options.direction
+        is_alone = all(other.label.role in ("generation", "export") for other in siblings)
         # Where files are read one at a time, another one may hold the rest of the meter.
-        if is_plant and is_named and not self.options.other_files:
+        if is_plant and is_named and is_alone and not self.options.other_files:
             problem = f"is the only series of {channel.label.name}, so it is read as feed-in"
             self.diagnostics.add_warning(f"{channel.file} column {channel.column}", problem)
             return "export"

@@ -61,25 +61,40 @@ def _rejects_generation(
     """Reject ``anna generation`` beside ``anna balance``, which may be the same meter."""
     if not columns[0].is_table or columns[0].settings.name:
         return False
-    metered = {c.label.name for c in columns if c.label.role in ("import", "export")}
-    plants = [c for c in columns if c.label.role == "generation" and c.label.name not in metered]
-    plants = [plant for plant in plants if plant.label.name]
-    pairs = [
-        (plant, other)
-        for plant in plants
-        for other in columns
-        if other.label.role in ("", "net")
-        and fold_name(other.label.name) not in known
-        and _extends(other.label.name, plant.label.name)
-    ]
-    for plant, other in pairs:
-        setting = advise(plant.file, f'columns = {{ "{plant.column}" = "export" }}')
-        diagnostics.add_error(
-            f"{plant.file} column {plant.column}",
-            f"may belong to one meter with {other.column}",
-            f"if so, rename that column to {plant.label.name}; if all is fed in, {setting}",
-        )
-    return bool(pairs)
+    by_name: dict[str, list[Channel]] = {}
+    for channel in columns:
+        by_name.setdefault(channel.label.name, []).append(channel)
+    error_count = len(diagnostics.errors)
+    for name, own in by_name.items():
+        roles = {channel.label.role for channel in own}
+        if not name or "generation" not in roles or roles & {"import", "export"}:
+            continue
+        is_alone = roles == {"generation"}
+        for other in columns:
+            is_own_meter = fold_name(other.label.name) in known or (
+                not is_alone and other.column in other.settings.columns
+            )
+            if other.label.role not in ("", "net") or is_own_meter:
+                continue
+            if _extends(other.label.name, name):
+                _reject_plant(own, other, diagnostics, is_alone=is_alone)
+    return len(diagnostics.errors) > error_count
+
+
+def _reject_plant(
+    own: Sequence[Channel], other: Channel, diagnostics: Diagnostics, *, is_alone: bool
+) -> None:
+    name, entries = own[0].label.name, ", ".join(f'"{c.column}" = "export"' for c in own)
+    same, apart, entries = (
+        (f"rename that column to {name}", "all generation is fed in", entries)
+        if is_alone
+        else ("remove that column", "it is another meter", f'"{other.column}" = "net"')
+    )
+    diagnostics.add_error(
+        f"{other.file} column {own[0].column}",
+        f"may belong to one meter with {other.column}",
+        f"if so, {same}; if {apart}, {advise(other.file, f'columns = {{ {entries} }}')}",
+    )
 
 
 def _extends(name: str, owner: str) -> bool:
