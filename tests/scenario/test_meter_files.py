@@ -496,7 +496,7 @@ def test_net_demand_beside_generation_is_rejected_until_it_is_stated(header):
 @pytest.mark.parametrize("names", [(), ("anna", "ben")])
 def test_generation_beside_a_column_that_may_be_its_meter_is_rejected(names):
     text = table(anna_balance=(ANNA - SUN).round(3), anna_generation=SUN, ben=BEN)
-    with pytest.raises(InputError, match="rename that column to anna"):
+    with pytest.raises(InputError, match="rename anna balance to anna"):
         read(text, names=names)
     assert_energy(read(text, names=("anna", "anna balance")).meters["anna"], fed_in=SUN)
 
@@ -519,13 +519,15 @@ def test_further_columns_do_not_hide_one_that_may_be_a_plants_meter(second):
 
 
 @pytest.mark.parametrize("direction", ["", "net"])
-def test_consumption_and_generation_in_two_tables_give_their_difference(direction):
+def test_consumption_and_generation_in_two_tables_are_rejected(direction):
     files = {
         "a_kwh.csv": table(anna_consumption=ANNA, ben=BEN, cafe=CAFE),
         "b_kwh.csv": table(anna_generation=SUN, mill_generation=2 * SUN),
     }
-    meter = read(files, direction=direction).meters["anna"]
-    assert_energy(meter, (ANNA - SUN).clip(min=0), (SUN - ANNA).clip(min=0))
+    with pytest.raises(InputError, match=r"a_kwh\.csv has the rest of its meter"):
+        read(files, direction=direction)
+    data = read(files, settings='columns = { "anna generation" = "export" }', direction=direction)
+    assert_energy(data.meters["anna"], ANNA, SUN)
 
 
 def test_the_option_for_net_demand_does_not_turn_a_plant_into_a_consumer():

@@ -113,9 +113,15 @@ class Assembler:
             and not (channel.is_table and self.options.direction == "export" and roles == {""})
         ):
             return self.options.direction
-        is_alone = all(other.label.role in ("generation", "export") for other in siblings)
         # Where files are read one at a time, another one may hold the rest of the meter.
-        if is_plant and is_named and is_alone and not self.options.other_files:
+        if is_plant and is_named and not self.options.other_files:
+            if rest := [c for c in siblings if c.label.role not in ("generation", "export")]:
+                setting = advise(channel.file, f'columns = {{ "{channel.column}" = "export" }}')
+                self.diagnostics.add_error(
+                    f"{channel.file} column {channel.column}",
+                    f"is generation, but {rest[0].file} has the rest of its meter",
+                    f"put both into one table; or, if all of it is fed in, {setting}",
+                )
             problem = f"is the only series of {channel.label.name}, so it is read as feed-in"
             self.diagnostics.add_warning(f"{channel.file} column {channel.column}", problem)
             return "export"

@@ -86,9 +86,9 @@ def _reject_plant(
 ) -> None:
     name, entries = own[0].label.name, ", ".join(f'"{c.column}" = "export"' for c in own)
     same, apart, entries = (
-        (f"rename that column to {name}", "all generation is fed in", entries)
+        (f"rename {other.column} to {name}", "all generation is fed in", entries)
         if is_alone
-        else ("remove that column", "it is another meter", f'"{other.column}" = "net"')
+        else (f"remove {other.column}", "it is another meter", f'"{other.column}" = "net"')
     )
     diagnostics.add_error(
         f"{other.file} column {own[0].column}",
