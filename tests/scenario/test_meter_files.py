@@ -538,3 +538,13 @@ def test_negative_generation_is_feed_in_with_a_warning():
     data = read(table(anna_import=ANNA, anna_generation=-SUN), warnings=(warnings := []))
     assert_energy(data.meters["anna"], ANNA, SUN)
     assert any("is negative, so it is read as feed-in" in warning for warning in warnings)
+
+
+@pytest.mark.parametrize("is_metered", [False, True])
+def test_generation_in_another_table_is_accepted_where_the_feed_in_is_clear(is_metered):
+    export, generation = ({"anna export": SUN}, 2 * SUN) if is_metered else ({}, -SUN)
+    files = {
+        "a_kwh.csv": table(anna_import=ANNA, ben=BEN, cafe=CAFE, **export),
+        "b_kwh.csv": table(anna_generation=generation, mill_generation=3 * SUN),
+    }
+    assert_energy(read(files).meters["anna"], ANNA, SUN)

@@ -116,11 +116,12 @@ class Assembler:
         # Where files are read one at a time, another one may hold the rest of the meter.
         if is_plant and is_named and not self.options.other_files:
             if rest := [c for c in siblings if c.label.role not in ("generation", "export")]:
-                setting = advise(channel.file, f'columns = {{ "{channel.column}" = "export" }}')
+                if np.nansum(channel.kwh) < 0 or any(c.label.role == "export" for c in siblings):
+                    return channel.label.role
                 self.diagnostics.add_error(
                     f"{channel.file} column {channel.column}",
                     f"is generation, but {rest[0].file} has the rest of its meter",
-                    f"put both into one table; or, if all of it is fed in, {setting}",
+                    "put both into one table; or, if all of it is fed in, call it export there",
                 )
             problem = f"is the only series of {channel.label.name}, so it is read as feed-in"
             self.diagnostics.add_warning(f"{channel.file} column {channel.column}", problem)
