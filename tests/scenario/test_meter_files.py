@@ -548,3 +548,19 @@ def test_generation_in_another_table_is_accepted_where_the_feed_in_is_clear(is_m
         "b_kwh.csv": table(anna_generation=generation, mill_generation=3 * SUN),
     }
     assert_energy(read(files).meters["anna"], ANNA, SUN)
+
+
+@pytest.mark.parametrize("sign", [1, -1])
+def test_the_import_follows_from_generation_of_either_sign(sign):
+    drawn, fed_in = (ANNA - SUN).clip(min=0).round(3), (SUN - ANNA).clip(min=0).round(3)
+    text = table(anna_consumption=ANNA, anna_export=fed_in, anna_generation=sign * SUN, ben=BEN)
+    assert_energy(read(text).meters["anna"], drawn, fed_in)
+
+
+def test_an_empty_export_does_not_make_generation_in_another_table_clear():
+    files = {
+        "a_kwh.csv": table(anna_consumption=ANNA, anna_export=np.nan * SUN, ben=BEN, cafe=CAFE),
+        "b_kwh.csv": table(anna_generation=SUN, mill_generation=3 * SUN),
+    }
+    with pytest.raises(InputError, match="has the rest of its meter"):
+        read(files)

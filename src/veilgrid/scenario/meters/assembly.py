@@ -116,7 +116,8 @@ class Assembler:
         # Where files are read one at a time, another one may hold the rest of the meter.
         if is_plant and is_named and not self.options.other_files:
             if rest := [c for c in siblings if c.label.role not in ("generation", "export")]:
-                if np.nansum(channel.kwh) < 0 or any(c.label.role == "export" for c in siblings):
+                exports = [c.kwh for c in siblings if c.label.role == "export"]
+                if np.nansum(channel.kwh) < 0 or any(np.isfinite(kwh).any() for kwh in exports):
                     return channel.label.role
                 self.diagnostics.add_error(
                     f"{channel.file} column {channel.column}",
@@ -202,7 +203,8 @@ class Assembler:
                 return {"export": generation}
             return {"net": self._net_demand(load, generation)}
         if load and generation and fed_in and not drawn:
-            balance = _difference(load, _difference(generation, fed_in))
+            generated = replace(generation, kwh=np.abs(generation.kwh))
+            balance = _difference(load, _difference(generated, fed_in))
             # If the balance is negative, the consumption is not the total but the import itself.
             if np.nansum(balance.kwh.clip(max=0)) > -0.01 * np.nansum(load.kwh):
                 drawn = replace(balance, kwh=balance.kwh.clip(min=0))
