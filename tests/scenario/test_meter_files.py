@@ -552,9 +552,15 @@ def test_generation_in_another_table_is_accepted_where_the_feed_in_is_clear(is_m
 
 @pytest.mark.parametrize("sign", [1, -1])
 def test_the_import_follows_from_generation_of_either_sign(sign):
-    drawn, fed_in = (ANNA - SUN).clip(min=0).round(3), (SUN - ANNA).clip(min=0).round(3)
-    text = table(anna_consumption=ANNA, anna_export=fed_in, anna_generation=sign * SUN, ben=BEN)
+    kwh = np.where(SUN > 0, SUN, -0.01)  # The inverter's standby consumption.
+    drawn, fed_in = (ANNA - kwh).clip(min=0).round(3), (kwh - ANNA).clip(min=0).round(3)
+    text = table(anna_consumption=ANNA, anna_export=fed_in, anna_generation=sign * kwh, ben=BEN)
     assert_energy(read(text).meters["anna"], drawn, fed_in)
+
+
+def test_negative_generation_is_feed_in_beside_an_empty_export():
+    text = table(anna_import=ANNA, anna_export=np.nan * SUN, anna_generation=-SUN, ben=BEN)
+    assert_energy(read(text).meters["anna"], ANNA, SUN)
 
 
 def test_an_empty_export_does_not_make_generation_in_another_table_clear():

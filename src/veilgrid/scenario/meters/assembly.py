@@ -181,7 +181,8 @@ class Assembler:
         plain = series.get("net") or series.get("")
         is_net = plain and (plain.channel.label.role or self.options.direction) == "net"
         is_in_doubt = is_net or (self.options.other_files and len(series) == 1)
-        if generation and not fed_in and np.nansum(generation.kwh) < 0 and not is_in_doubt:
+        has_export = fed_in and not np.isnan(fed_in.kwh).all()
+        if generation and not has_export and np.nansum(generation.kwh) < 0 and not is_in_doubt:
             problem, advice = (
                 "is negative, so it is read as feed-in",
                 "reverse its sign if it is not",
@@ -203,7 +204,8 @@ class Assembler:
                 return {"export": generation}
             return {"net": self._net_demand(load, generation)}
         if load and generation and fed_in and not drawn:
-            generated = replace(generation, kwh=np.abs(generation.kwh))
+            sign = np.sign(np.nansum(generation.kwh))  # An inverter draws a little at night.
+            generated = replace(generation, kwh=sign * generation.kwh)
             balance = _difference(load, _difference(generated, fed_in))
             # If the balance is negative, the consumption is not the total but the import itself.
             if np.nansum(balance.kwh.clip(max=0)) > -0.01 * np.nansum(load.kwh):
