@@ -570,3 +570,84 @@ def test_an_empty_export_does_not_make_generation_in_another_table_clear():
     }
     with pytest.raises(InputError, match="has the rest of its meter"):
         read(files)
+
+
+DRAWN, FED_IN = ((sign * (ANNA - SUN)).clip(min=0).round(3) for sign in (1, -1))
+
+
+@pytest.mark.parametrize("has_export", [False, True])
+@pytest.mark.parametrize("split", [24, 72, 120])
+def test_generation_that_changes_its_sign_between_files_is_rejected(has_export, split):
+    def part(rows, sign):
+        columns = {
+            "anna consumption": ANNA,
+            "anna generation": sign * SUN,
+            "ben": BEN,
+            "cafe": CAFE,
+        }
+        columns |= {"anna export": FED_IN} if has_export else {}
+        return table(HOURS[rows], **{name: kwh[rows] for name, kwh in columns.items()})
+
+    files = {"a_kwh.csv": part(slice(split), 1), "b_kwh.csv": part(slice(split, None), -1)}
+    with pytest.raises(InputError, match=r"anna generation.*has another sign"):
+        read(files)
+    files["b_kwh.csv"] = part(slice(split, None), 1)
+    assert_energy(read(files).meters["anna"], DRAWN, FED_IN)
+
+
+def test_a_day_of_standby_consumption_is_no_change_of_sign():
+    kwh = np.where((SUN > 0) & (HOURS.day != 3), SUN, -0.03)
+    meter = read(table(anna_consumption=ANNA, anna_generation=kwh, ben=BEN)).meters["anna"]
+    np.testing.assert_allclose(meter.net_kwh, ANNA - kwh, atol=1e-9)
+
+
+def test_negative_generation_beside_an_export_that_counts_as_zero_is_rejected():
+    text = table(anna_import=ANNA, anna_export=np.nan * SUN, anna_generation=-SUN, ben=BEN)
+    with pytest.raises(InputError, match="remove anna export"):
+        read(text, settings='missing = "zero"')
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "kwh"),
+    [("anna generation", "anna balance", ANNA - SUN), ("anna import", "anna Lieferung", CAFE)],
+)
+def test_columns_that_may_be_one_meter_are_rejected_in_two_tables(first, second, kwh):
+    files = {
+        "a_kwh.csv": table(**{first: SUN}, dirk=CAFE + 1, eva=BEN + 1),
+        "b_kwh.csv": table(**{second: kwh.round(3)}, ben=BEN, cafe=CAFE + 2),
+    }
+    with pytest.raises(InputError, match="may belong to one meter") as caught:
+        read(files)
+    setting, file = re.search(r"(columns = \{.*\}) .*(file = \S+)", str(caught.value)).groups()
+    meters = read(files, settings=f"{file}\n{setting}").meters
+    assert_energy(meters["anna"], *((0, SUN) if "generation" in first else (SUN, CAFE)))
+
+
+@pytest.mark.parametrize("has_export", [False, True])
+def test_a_gap_in_the_generation_keeps_the_consumption(has_export):
+    is_gap = HOURS.day == 3
+    columns = {"anna consumption": ANNA, "anna generation": np.where(is_gap, np.nan, SUN)}
+    text = table(**columns | ({"anna export": FED_IN} if has_export else {}), ben=BEN)
+    meter = read(text, warnings=(warnings := [])).meters["anna"]
+    assert (meter.quality == np.where(is_gap, Quality.ESTIMATED, Quality.MEASURED)).all()
+    is_exact = ~is_gap | (SUN == 0)
+    np.testing.assert_allclose(meter.net_kwh[is_exact], (ANNA - SUN)[is_exact], atol=1e-9)
+    assert (meter.import_kwh <= ANNA + 1e-9).all()
+    assert meter.net_kwh[is_gap].sum() == pytest.approx((ANNA - SUN)[is_gap].sum(), rel=0.2)
+    assert any("row 50, column anna generation: has no reading" in own for own in warnings)
+    as_read = read(text, estimates_gaps=False, allows_gaps=True).meters["anna"]
+    assert (as_read.quality[is_gap] != Quality.MEASURED).all()
+
+
+def test_a_plant_generates_nothing_before_its_first_reading():
+    kwh = np.where(HOURS.day < 3, np.nan, SUN)
+    meter = read(table(anna_consumption=ANNA, anna_generation=kwh, ben=BEN)).meters["anna"]
+    np.testing.assert_allclose(meter.net_kwh, ANNA - np.nan_to_num(kwh), atol=1e-9)
+
+
+@pytest.mark.parametrize("days", [[1], [3], [1, 2, 3, 4, 5, 6]])
+def test_an_empty_export_follows_from_consumption_and_generation(days):
+    fed_in = np.where(np.isin(HOURS.day, days), np.nan, FED_IN)
+    text = table(anna_consumption=ANNA, anna_export=fed_in, anna_generation=SUN, ben=BEN)
+    assert_energy(read(text, warnings=(warnings := [])).meters["anna"], DRAWN, FED_IN)
+    assert any("anna export" in warning for warning in warnings)

@@ -12,6 +12,7 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.meters import faults
 from veilgrid.scenario.meters.channels import UNIT_ADVICE, Channel
+from veilgrid.scenario.meters.generation import STANDBY_KWH, GenerationRules
 from veilgrid.scenario.meters.model import Meter, MeterOptions, Quality
 from veilgrid.scenario.meters.naming import name_of_file
 from veilgrid.scenario.meters.resampling import Series, combine
@@ -38,23 +39,26 @@ class Assembler:
     diagnostics: Diagnostics
 
     def __post_init__(self) -> None:
-        """Find the local hour of each interval."""
+        """Find the local day and hour of each interval."""
         horizon = self.horizon
         start = horizon.local_time(0).timestamp() / 60
         begins = start + horizon.interval_minutes * np.arange(
             horizon.interval_count, dtype=np.float64
         )
-        self._hours = (wall_times(begins, horizon.zone) % DAY // 60).astype(np.int64)
+        days, minutes = np.array(np.divmod(wall_times(begins, horizon.zone), DAY), np.int64)
+        self._hours = minutes // 60
+        self._generation = GenerationRules(
+            horizon, self.options, self.diagnostics, days - days.min()
+        )
 
     def build(self, name: str, channels: Sequence[Channel]) -> Meter:
         """Return the meter that has these channels. Errors go to the diagnostics."""
         by_role: dict[str, list[Channel]] = {}
         for channel in channels:
             by_role.setdefault(self._role(channel, channels), []).append(channel)
-        series = {
-            role: self._checked(combine(own, self.horizon, self.diagnostics), name)
-            for role, own in by_role.items()
-        }
+        read = {role: combine(own, self.horizon, self.diagnostics) for role, own in by_role.items()}
+        self._check_empty_export(read)
+        series = {role: self._checked(own, name) for role, own in read.items()}
         generation, load = series.get("generation"), series.get("consumption")
         if self.options.other_files:  # Read as net demand, it would erase another file's feed-in.
             for drawn_series in filter(None, (series.get("import"), load)):
@@ -129,6 +133,17 @@ class Assembler:
             return "export"
         return channel.label.role
 
+    def _check_empty_export(self, series: Mapping[str, Series]) -> None:
+        """Reject negative generation beside an export whose cells are all empty and mean zero."""
+        fed_in, generation = series.get("export"), series.get("generation")
+        if not (fed_in and generation and fed_in.channel.is_empty_zero):
+            return
+        if np.isnan(fed_in.kwh).all() and np.nansum(generation.kwh) < -STANDBY_KWH:
+            column = fed_in.channel.column
+            problem = f"is negative like feed-in, but the empty cells of {column} count as 0"
+            advice = f"if it is the feed-in, remove {column}; if nothing was fed in, write 0 there"
+            self.diagnostics.add_error(generation.location(), problem, advice)
+
     def _checked(self, series: Series, name: str) -> Series:
         """Reject impossible readings, drop glitches, and apply the rule for empty cells."""
         channel, hours = series.channel, self.horizon.hours
@@ -189,6 +204,10 @@ class Assembler:
             )
             self.diagnostics.add_warning(generation.location(), problem, advice)
             fed_in, generation = generation, None
+        elif generation and (load or plain) and not (has_export or drawn):
+            if fed_in:
+                self.diagnostics.add_warning(fed_in.location(), "is not read, because it is empty")
+            fed_in = None
         fed_in = fed_in and self._without_sign(fed_in)
         if plain and (drawn or load or ("net" in series and fed_in)):
             if fed_in and (drawn or load):
@@ -204,12 +223,7 @@ class Assembler:
                 return {"export": generation}
             return {"net": self._net_demand(load, generation)}
         if load and generation and fed_in and not drawn:
-            sign = np.sign(np.nansum(generation.kwh))  # An inverter draws a little at night.
-            generated = replace(generation, kwh=sign * generation.kwh)
-            balance = _difference(load, _difference(generated, fed_in))
-            # If the balance is negative, the consumption is not the total but the import itself.
-            if np.nansum(balance.kwh.clip(max=0)) > -0.01 * np.nansum(load.kwh):
-                drawn = replace(balance, kwh=balance.kwh.clip(min=0))
+            drawn, fed_in = self._generation.import_and_export(load, generation, fed_in)
         if drawn is None and (drawn := load or plain):
             self._check_not_solar(drawn, is_alone=not fed_in)
         if drawn and not fed_in and (drawn is plain or (drawn.kwh < 0).any()):
@@ -236,7 +250,7 @@ class Assembler:
             self.diagnostics.add_error(place, problem, advice)
         problem = f"minus {column} is read as the net demand"
         self.diagnostics.add_warning(demand.location(), problem)
-        return _difference(demand, generation)
+        return self._generation.net_demand(demand, generation)
 
     def _check_import(self, series: Series, *, is_net: bool, is_stated: bool) -> None:
         """Report an import that is only a remainder, or that has negative values."""
@@ -354,11 +368,6 @@ class Assembler:
             )
             self.diagnostics.add_warning(series.location(first), problem, advice)
             quality[is_dead] = Quality.SUSPECT
-
-
-def _difference(first: Series, second: Series) -> Series:
-    quality = np.maximum(first.quality, second.quality)
-    return replace(first, kwh=(first.kwh - second.kwh).round(12), quality=quality)
 
 
 def _direction_setting(series: Series, direction: str) -> str:

@@ -34,6 +34,7 @@ def check_names(
     for channel in channels:
         by_file.setdefault(channel.file, []).append(channel)
     known, checked = {fold_name(name) for name in options.names}, []
+    open_files = set[str]()
     for file, own in by_file.items():
         names = {channel.label.name for channel in own}
         if _rejects_generation(own, known, diagnostics):
@@ -51,8 +52,15 @@ def check_names(
                 _reject(unclear[-1], own, diagnostics)
             checked += own
         else:
-            checked += [_with_owner(channel, own, diagnostics) for channel in own]
-    return checked
+            checked += own
+            open_files.add(file)
+    # The columns of one meter may be in several tables.
+    named = [c for c in checked if c.is_table and c.label.name and not c.settings.name]
+    if named:
+        _rejects_generation(named, known, diagnostics)
+    directed = [channel for channel in named if channel.label.role]
+    siblings = {f: by_file[f] + [c for c in directed if c.file != f] for f in open_files}
+    return [_with_owner(c, siblings.get(c.file, ()), diagnostics) for c in checked]
 
 
 def _rejects_generation(
@@ -90,10 +98,12 @@ def _reject_plant(
         if is_alone
         else (f"remove {other.column}", "it is another meter", f'"{other.column}" = "net"')
     )
+    setting = advise(own[0].file if is_alone else other.file, f"columns = {{ {entries} }}")
+    elsewhere = f" in {other.file}" * (other.file != own[0].file)
     diagnostics.add_error(
-        f"{other.file} column {own[0].column}",
-        f"may belong to one meter with {other.column}",
-        f"if so, {same}; if {apart}, {advise(other.file, f'columns = {{ {entries} }}')}",
+        f"{own[0].file} column {own[0].column}",
+        f"may belong to one meter with {other.column}{elsewhere}",
+        f"if so, {same}; if {apart}, {setting}",
     )
 
 
@@ -133,6 +143,10 @@ def _with_owner(channel: Channel, siblings: Sequence[Channel], diagnostics: Diag
         if not (other.label.role and _extends(label.name, other.label.name)):
             continue
         if channel.settings.columns.get(channel.column) in ("import", "export"):
+            if other.file != channel.file:
+                problem = f"is read as one meter with {other.column} in {other.file}"
+                advice = "if it is another meter, write its direction into the header instead"
+                diagnostics.add_warning(f"{channel.file} column {channel.column}", problem, advice)
             return replace(channel, label=replace(label, name=other.label.name))
         if not label.role and not (channel.kwh < 0).any():
             _reject(channel, [other, channel], diagnostics)
