@@ -1,9 +1,11 @@
 """Each ordinary change takes one command and the approvals, and then reaches every host."""
 
+import re
 import shutil
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
@@ -14,7 +16,7 @@ from tests.support.free_ports import free_ports
 from veilgrid.control.flexibility.settings import FlexibilitySettings
 from veilgrid.deploy.daily.prices import day_terms
 from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.log.records import ChangeCharter, Charter, Move, digest
+from veilgrid.deploy.log.records import ChangeCharter, Charter, Move, Propose, digest
 from veilgrid.deploy.members.charter import with_new_bus
 from veilgrid.deploy.members.descriptions import differences
 from veilgrid.deploy.members.host import Host
@@ -148,8 +150,44 @@ def test_an_edited_file_is_reported_until_it_is_approved_or_undone(
     veilgrid("key", "rotate", community.dso)
     before = (community.home / "coop" / "deployment.toml").read_text()
     output = veilgrid("join", community.home / "coop", community.dso / "bundles" / "coop.bundle")
-    assert "only the certificates were installed" in output
+    assert "nothing needs to be installed" in output
     assert (community.home / "coop" / "deployment.toml").read_text() == before
+
+
+def test_a_proposal_with_harmful_files_holds_up_no_other_change(
+    community: ChangingCommunity,
+) -> None:
+    change = community.call("charter", "set", "coop", "network_fee=5 ct/kWh")
+    old = community.state().charters[-1].charter
+    scenario, buses = (old.files[f"public/{name}"] for name in ("scenario.toml", "buses.csv"))
+    harmful = [
+        {
+            "public/scenario.toml": re.sub(
+                rb"20\d\d-[^\s\"]+", b"9999-12-31T23:00:00-11:00", scenario
+            )
+        },
+        {"public/buses.csv": buses + b"".join(b"b%d,customer,\n" % i for i in range(20_000))},
+    ]
+    for files in harmful:
+        charter = Charter(old.settings, (*old.buses, "x", "y"), old.files | files)
+        community.world.execute("operator", Propose(ChangeCharter(charter, digest(old))))
+    community.world.run(3)
+    with patch("veilgrid.deploy.members.descriptions.public_scenario") as parse:
+        assert len(community.call("charter", "show", "anna")["pending"]) == 3
+    parse.assert_not_called()
+    assert community.approve(change, "third", "fourth")["status"] == "approved"
+
+
+@pytest.mark.parametrize("count", [0, 5, 6000])
+def test_the_shown_lines_turn_the_old_file_into_the_new_one(founded: Path, count: int) -> None:
+    charter = Host.open(founded / "coop").state().charters[-1].charter
+    kept = [f"row {number}" for number in range(count)]
+    texts = ["start", "a", *kept, "b", "end"], ["start", *kept, "c", "d", "end"]
+    old, new = (replace(charter, files={"notes": "\n".join(text).encode()}) for text in texts)
+    edits = [line.strip() for line in differences(old, new)][1:]
+    removed, added = ({line[1:] for line in edits if line[0] == sign} for sign in "-+")
+    assert (set(texts[0]) - removed) | added == set(texts[1])
+    assert len(edits) == 4 or count > 5000
 
 
 def test_a_new_house_and_a_flat_get_members(community: ChangingCommunity) -> None:

@@ -15,10 +15,16 @@ import pytest
 
 from tests.support.changing_community import ChangingCommunity, create_hosts
 from tests.support.community import veilgrid
+from tests.support.log_world import LogWorld, entry, settings_of
 from veilgrid.deploy.enrolment import make_request, write_bundles
-from veilgrid.deploy.log.folder import log_id
-from veilgrid.deploy.log.records import ChangeCharter, Charter, digest
-from veilgrid.deploy.members.admission import decode_admission, install_admission
+from veilgrid.deploy.log.folder import export, log_id, read_state
+from veilgrid.deploy.log.records import ChangeCharter, Charter, Found, Propose, digest
+from veilgrid.deploy.members.admission import (
+    Admission,
+    decode_admission,
+    install_admission,
+    make_admission,
+)
 from veilgrid.deploy.members.edited_rules import propose_installed
 from veilgrid.deploy.members.host import Host, provisional_state
 from veilgrid.deploy.members.invitations import decode_invitation, encode_invitation
@@ -27,6 +33,7 @@ from veilgrid.deploy.members.membership import invite_members
 from veilgrid.deploy.members.port import Request, call_operator, sign
 from veilgrid.deploy.members.service import check_edits
 from veilgrid.deploy.preflight import check_files
+from veilgrid.deploy.service.founding import founding_record
 from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import InputError, SetupError, Unreachable
 from veilgrid.runtime.audit_log import fresh_signer
@@ -231,6 +238,71 @@ def test_a_bundle_chooses_neither_a_path_nor_other_buses(installed: Path, tmp_pa
     assert "bus: home-2" in veilgrid("join", cleo, dso / "bundles" / "cleo.bundle")
 
 
+def made_up_log(dso: Path, *members) -> Admission:
+    """Return a log with the real members, whose parties have the real names but other keys."""
+    real = founding_record(Host.open(dso).main)
+    entries = tuple(
+        entry(
+            p.node,
+            p.role,
+            f"fake {p.node}",
+            port=p.port,
+            organisation=p.organisation,
+            buses=p.buses,
+        )
+        for p in real.charter.deployment.process
+    )
+    deployment = msgspec.structs.replace(real.charter.deployment, process=entries)
+    charter = Charter.of(deployment, real.charter.buses, real.charter.files)
+    world = LogWorld([settings_of(p, deployment, f"fake {p.node}") for p in entries])
+    world.run(5)
+    for party in ("party-1", "coop-party", "third-party"):
+        world.log(party).submit(Propose(Found(charter, (*real.members, *members))))
+        world.run(3)
+    return Admission(
+        log_id=log_id(world.settings["party-1"]), log=export(world.settings["party-1"])
+    )
+
+
+def test_a_founder_without_a_log_takes_none_from_a_bundle(
+    installed: Path, founded: Path, tmp_path: Path
+) -> None:
+    anna = shutil.copytree(installed / "anna", tmp_path / "anna")
+    with pytest.raises(SetupError, match="belongs to another community"):
+        install_admission(anna, made_up_log(installed / "dso"))
+    # Even the real log has to pass the comparison of its founding with the member's own files.
+    install_admission(anna, decode_admission(make_admission(Host.open(founded / "dso"), None)))
+    assert read_state(Host.open(anna).main) is None
+
+
+def test_a_member_that_lost_its_log_takes_only_the_one_that_it_joined_with(
+    installed: Path, community: ChangingCommunity
+) -> None:
+    community.join("cleo", community.invite("home-2", "cleo"))
+    community.world.run(3)
+    cleo, join = community.home / "cleo", community.state().members["cleo-site"].join
+    shutil.rmtree(cleo / "state")
+    with pytest.raises(SetupError, match="belongs to another community"):
+        install_admission(cleo, made_up_log(installed / "dso", join))
+    install_admission(cleo, decode_admission(make_admission(Host.open(community.dso), None)))
+    assert "cleo-site" in read_state(Host.open(cleo).main).members
+
+
+@pytest.mark.parametrize("has_log", [False, True])
+def test_a_bundle_replaces_no_certificate_that_it_has_not_proved(
+    installed: Path, founded: Path, tmp_path: Path, has_log: bool
+) -> None:
+    home = founded if has_log else installed
+    coop = shutil.copytree(home / "coop", tmp_path / "coop")
+    (coop / "keys" / "coop-site.pem").write_bytes(b"of another process on this host")
+    before = {path: path.read_bytes() for path in (coop / "keys").iterdir()}
+    bundle = shutil.copy(home / "dso" / "bundles" / "coop.bundle", tmp_path)
+    with zipfile.ZipFile(bundle, "a") as archive:
+        archive.write(home / "dso" / "keys" / "party-1.pem", "keys/coop-site.pem")
+    veilgrid("join", coop, bundle)
+    assert {path: path.read_bytes() for path in (coop / "keys").iterdir()} == before
+
+
 def test_a_founding_party_sees_what_it_approves(installed: Path, tmp_path: Path) -> None:
     dso, coop = (shutil.copytree(installed / name, tmp_path / name) for name in ("dso", "coop"))
     (coop / "deployment.toml").unlink()
@@ -264,10 +336,10 @@ def test_rules_still_change_by_an_edit_and_the_bundles(community: ChangingCommun
     path.write_text(path.read_text().replace("3 ct/kWh", "5 ct/kWh"))
     assert "2 more approval" in veilgrid("key", "rotate", community.dso)
     assert 'network_fee: "3 ct/kWh" -> "5 ct/kWh"' in install("coop")
-    assert "only the certificates" in install("anna")
+    assert "nothing needs to be installed" in install("anna")
     assert latest_rules().network_fee == "3 ct/kWh"
     assert "it is approved" in install("third")
-    assert "only the certificates" in install("fourth")
+    assert "nothing needs to be installed" in install("fourth")
     assert latest_rules().network_fee == "5 ct/kWh"
 
     veilgrid("key", "new", community.dso, "party-2", "--role", "party", "--port", 4009)
@@ -304,7 +376,7 @@ def test_a_routine_bundle_approves_nothing_that_is_unread_or_exposes_readings(
         patch("veilgrid.cli.deploy.join._is_attended", return_value=True),
         patch("click.confirm", return_value=False) as confirm,
     ):
-        assert "only the certificates" in install(network_fee="9 ct/kWh")
+        assert "nothing needs to be installed" in install(network_fee="9 ct/kWh")
     assert '"3 ct/kWh" -> "9 ct/kWh"' in confirm.call_args.args[0]
     assert not community.state().proposals
     assert "you have approved" in install("home-1,2026-11-02,2026-12-31")

@@ -306,7 +306,8 @@ def install_bundle(
     folder, bundle
         The member's folder, and the bundle's path.
     has_log
-        The rules and members come from the community's log, so only certificates are installed.
+        The rules and members come from the community's log, and each process signs its own
+        certificate, so the bundle is only checked.
     accepts_weaker_privacy
         Install the bundle even if it protects the member's data less than the installed one.
 
@@ -320,10 +321,7 @@ def install_bundle(
     if problems := list(_key_mismatches(folder, files, nodes)):
         bullets = "".join(f"\n  - {problem}" for problem in problems)
         raise SetupError(f"{where} is not for {folder}:{bullets}")
-    if has_log:
-        for name in (name for name in files if name.startswith("keys/")):
-            write_public(folder / name, files[name])
-    else:
+    if not has_log:
         _install_files(folder, files, nodes, where, accepts_weaker_privacy=accepts_weaker_privacy)
     return [
         entry for entry in read_deployment(folder / DEPLOYMENT_FILE).process if entry.node in nodes
@@ -367,10 +365,13 @@ def _install_files(
         }
         if template:
             write_template(folder, node, template)
+    # Only the certificates of these processes have been compared with their keys.
+    certificates = {f"keys/{node}{suffix}" for node in nodes for suffix in (".pem", ".ca.pem")}
     others = [
         name
         for name in files
-        if not name.startswith(f"{SITES_FOLDER}/") and name not in (DEPLOYMENT_FILE, _CHANGE_FILE)
+        if (name in certificates or not name.startswith((f"{SITES_FOLDER}/", "keys/")))
+        and name not in (DEPLOYMENT_FILE, _CHANGE_FILE)
     ]
     for name in _CONTRACT_TABLES:  # A table that the operator has withdrawn would stop all bills.
         if name not in files and (folder / name).is_file():

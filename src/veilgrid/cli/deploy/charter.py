@@ -245,7 +245,7 @@ def approve(folder: Path, identifier: str, as_json: bool) -> int:
     Read it with `charter show` first. Take the ID of a member's key from the member itself.
     """
     host = Host.open(folder)
-    before = {item.id: item for item in pending_changes(host.state())}
+    before = {item.id: item for item in pending_changes(host.state(), identifier)}
     outcome, item = host.approve(identifier), before[identifier]
     if item.kind != "charter" and not outcome.approvals_missing and not as_json:
         click.echo("\n  ".join([item.title, *item.details]))
@@ -344,7 +344,7 @@ def _report(
 
 def _find_change(host: Host, outcome: Outcome, *, is_charter: bool) -> Description | None:
     state = host.expected_state()
-    items = [item for item in pending_changes(state) if item.id == outcome.id]
+    items = pending_changes(state, outcome.id)
     if not items and is_charter:
         items = upcoming_changes(state, state.today)[-1:]
     return items[0] if items else None

@@ -207,7 +207,7 @@ def _install(folder: Path, bundle: Path, *, accepts_weaker_privacy: bool) -> lis
         click.echo(change_text(host, outcome), err=True)
     else:
         advice = "rules and members come from the community's log (`veilgrid charter show DIR`)"
-        click.echo(f"only the certificates were installed; {advice}", err=True)
+        click.echo(f"nothing needs to be installed; {advice}", err=True)
     return entries
 
 

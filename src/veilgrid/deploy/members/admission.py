@@ -50,6 +50,7 @@ from veilgrid.deploy.settings import (
     DeploymentFile,
     NodeFile,
     ProcessEntry,
+    Settings,
     read_deployment,
     read_settings,
 )
@@ -61,6 +62,8 @@ from veilgrid.runtime.audit_log import load_signer
 from veilgrid.secret import SystemRandomness
 from veilgrid.signature import KEY_LENGTH
 
+_ID_FILE: Final = "community.id"
+"""The ID of the log with which a host has joined. Its other files do not determine that ID."""
 _HEADER: Final = (
     "# The community when this host joined. `veilgrid charter show` prints what applies now.\n"
 )
@@ -142,22 +145,32 @@ def install_admission(folder: Path, admission: Admission) -> list[ProcessEntry]:
     day, own = _own_entries(folder, state)
     if is_new := not (folder / DEPLOYMENT_FILE).exists():
         _check_requested(folder, own)
+        (folder / _ID_FILE).unlink(missing_ok=True)
+        if admission.log:
+            write_public(folder / _ID_FILE, f"{admission.log_id.hex()}\n".encode())
         _write_files(folder, state, day, own, admission.status_port)
     elif not _lists(read_deployment(folder / DEPLOYMENT_FILE), own):
         raise SetupError(f"{folder} takes part in a deployment already; choose another folder")
     for entry in own:
         settings = read_settings(folder / "nodes" / f"{entry.node}.toml")
-        if log_folder.read_state(settings) is None:
-            if admission.log:
-                log_folder.install(settings, admission.log)
-        elif log_folder.log_id(settings) != admission.log_id:
+        if _own_log_id(folder, settings) != admission.log_id.hex():
             raise SetupError(f"{folder} belongs to another community; choose another folder")
+        # Any other host fetches the log itself, and compares the founding with its own files.
+        if admission.log and (folder / _ID_FILE).exists():
+            log_folder.install(settings, admission.log)
         if is_new:
             mark_unedited(settings)
         if isinstance(admission.change, Join):  # It may have left before.
             settings.state.delete(LOG_OUTBOX, digest(Leave()).hex())
         renew_certificate(settings, time.time())
     return own
+
+
+def _own_log_id(folder: Path, settings: Settings) -> str:
+    """Return the ID to which a folder is bound, whether or not it has stored a log."""
+    if (path := folder / _ID_FILE).exists():
+        return path.read_text(errors="replace").strip()
+    return log_folder.log_id(settings).hex()
 
 
 def _unfounded(found: Found) -> LogState:

@@ -5,7 +5,9 @@ Each description is derived from the very record that is approved, and omits no 
 
 import difflib
 import json
+import operator
 from collections.abc import Iterator
+from itertools import takewhile
 from typing import Any, Final
 
 import msgspec
@@ -27,9 +29,15 @@ from veilgrid.deploy.log.records import (
 from veilgrid.deploy.log.view import LogState
 from veilgrid.deploy.members.network import public_scenario
 from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, PUBLIC_SCENARIO_FOLDER
-from veilgrid.errors import VeilgridError
 
 _HEX_DIGITS: Final = 32
+_NETWORK_FILES: Final = tuple(
+    f"{PUBLIC_SCENARIO_FOLDER}/{n}" for n in ("buses", "branches", "load_")
+)
+_NETWORK_GROWTH_MAX: Final = 20_000
+"""A network that a change enlarges by more bytes is not parsed, but only shown as text."""
+_COMPARED_LINES_MAX: Final = 5000
+"""A longer span of changes is shown whole, because comparing it takes quadratic time."""
 RISKS: Final = {
     "hosted_members": "with invented readings of a hosted member, the operator can probe your "
     "readings; check that each listed bus is a real member",
@@ -94,10 +102,12 @@ def flat_rules(deployment: DeploymentFile) -> dict[str, Any]:
     return rules
 
 
-def pending_changes(state: LogState) -> list[Description]:
-    """Return the changes that wait for approvals, oldest first."""
+def pending_changes(state: LogState, identifier: str | None = None) -> list[Description]:
+    """Return the changes that wait for approvals, oldest first, or only the one with an ID."""
     descriptions = []
     for key, proposal in state.proposals.items():
+        if identifier not in (None, change_id(key)):
+            continue
         count, needed = state.approvals(proposal)
         kind, title, details = describe_change(state, proposal.change)
         result, start = enact(state, proposal.change, ()), ""
@@ -195,9 +205,8 @@ def _differences_by_subject(old: Charter, new: Charter) -> Iterator[tuple[str, l
         yield "parties or operator", lines or ["the order of the processes changes"]
     if old.buses != new.buses:
         lines = [f"removed: bus {bus}" for bus in old.buses if bus not in new.buses]
-        lines += [
-            f"added: bus {bus}{_feeder(new, bus)}" for bus in new.buses if bus not in old.buses
-        ]
+        feeders = _feeders(old, new, [bus for bus in new.buses if bus not in old.buses])
+        lines += [f"added: bus {bus}{feeder}" for bus, feeder in feeders.items()]
         yield "buses", lines or ["the order of the buses changes"]
     for name in sorted(old.files.keys() | new.files.keys()):
         if old.files.get(name) != new.files.get(name):
@@ -225,8 +234,18 @@ def _file_differences(name: str, old: bytes | None, new: bytes | None) -> list[s
         if is_load and _nonzero_columns(before) == _nonzero_columns(after):
             return [f"{name} changes only in columns that hold nothing but 0"]
         verb += f" (columns: {after[0]})" if before[0] == after[0] else ""
+    return [f"{name} {verb}:", *(f"  {line}" for line in _edits(before, after))]
+
+
+def _edits(before: list[str], after: list[str]) -> list[str]:
+    """Return the removed and the added lines, marked with ``-`` and ``+``."""
+    for _ in range(2):  # The common lines at the start, and then those at the end.
+        count = sum(takewhile(bool, map(operator.eq, before, after)))
+        before, after = before[count:][::-1], after[count:][::-1]
+    if max(len(before), len(after)) > _COMPARED_LINES_MAX:
+        return [*(f"-{line}" for line in before), *(f"+{line}" for line in after)]
     edits = list(difflib.unified_diff(before, after, n=0, lineterm=""))[2:]
-    return [f"{name} {verb}:", *(f"  {line}" for line in edits if not line.startswith("@@"))]
+    return [line for line in edits if not line.startswith("@@")]
 
 
 def _nonzero_columns(lines: list[str]) -> list[tuple[str, ...]]:
@@ -237,17 +256,29 @@ def _nonzero_columns(lines: list[str]) -> list[tuple[str, ...]]:
     return [(str(len(rows)),), *(c for c in zip(*rows, strict=True) if set(c[1:]) != {"0"})]
 
 
-def _feeder(charter: Charter, bus: str) -> str:
-    """Describe the line that feeds a bus in ohms, which the charter's table holds per unit."""
+def _feeders(old: Charter, new: Charter, buses: list[str]) -> dict[str, str]:
+    """Describe the line that feeds each bus in ohms, which the charter's table holds per unit.
+
+    Nobody has approved the new files. So that they cannot hold up the description of other
+    changes, they are parsed only if the change is a small one to the tables of the network.
+    """
+    feeders = dict.fromkeys(buses, "")
+    names = [n for n in old.files | new.files if n.startswith(f"{PUBLIC_SCENARIO_FOLDER}/")]
+    changed = [name for name in names if old.files.get(name) != new.files.get(name)]
+    growth = sum(max(len(new.files.get(n, b"")) - len(old.files.get(n, b"")), 0) for n in changed)
+    is_plain = all(name.startswith(_NETWORK_FILES) and name.endswith(".csv") for name in changed)
+    if not (buses and is_plain and growth <= _NETWORK_GROWTH_MAX):
+        return feeders
     try:
-        network = public_scenario(charter).network
-    except VeilgridError:
-        return ", but the network is invalid"
-    kv = next((item.nominal_kv for item in network.buses if item.name == bus), 0) or network.base_kv
-    for line in (branch for branch in network.branches if branch.child == bus):
-        r, x = (pu * kv**2 / network.base_mva for pu in (line.resistance_pu, line.reactance_pu))
-        return f", with a line of {r:.4g} + j{x:.4g} ohm from {line.parent}"
-    return ""
+        network = public_scenario(new).network
+        voltages = {str(bus.name): bus.nominal_kv for bus in network.buses}
+        for line in (branch for branch in network.branches if branch.child in feeders):
+            kv = voltages[line.child] or network.base_kv
+            r, x = (pu * kv**2 / network.base_mva for pu in (line.resistance_pu, line.reactance_pu))
+            feeders[line.child] = f", with a line of {r:.4g} + j{x:.4g} ohm from {line.parent}"
+    except Exception:  # noqa: BLE001 - the proposer chooses the files, and so the error.
+        return dict.fromkeys(buses, ", but the network is invalid")
+    return feeders
 
 
 def _charter_title(old: Charter, new: Charter) -> str:

@@ -157,7 +157,7 @@ def _file_problem(state: LogState, found: Found) -> str:
     try:
         day_terms(founded, founded.today)
         PublicParametersFile.decode(found.charter.files[PUBLIC_PARAMETERS_FILE], "the charter")
-    except (VeilgridError, ValueError, KeyError, RecursionError) as error:
+    except (VeilgridError, ValueError, KeyError, ArithmeticError, RecursionError) as error:
         return f"the operator has proposed a first charter with an invalid file: {str(error)!r}"
     return ""
 
