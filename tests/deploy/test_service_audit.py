@@ -124,6 +124,23 @@ def test_invented_readings_replace_nobody_en_masse_and_get_one_answer_a_day() ->
     assert not street.replaced()
 
 
+@pytest.mark.parametrize("left_out", ["party-1", "party-2", "party-3", "party-4"])
+def test_a_party_without_the_operators_readings_applies_the_same_classes(left_out: str) -> None:
+    street = Street()
+    street.run_slots(0, 8)
+
+    def withhold(sender, send):
+        is_input = sender == "operator" and isinstance(send.message, SlotInput)
+        return None if is_input and send.to == left_out else street._record(sender, send)
+
+    street.tamper = withhold
+    street.audit(street.metered_kw() | {"ben": 40.0})
+    street.run(2 * street.deployment.timeout_s)
+    for party in street.parties:
+        record = street.machines[party].services["sums"].sums._reliability
+        assert list(record.forecasts(1)) == ["ben"], party
+
+
 def test_a_day_has_no_second_result_when_the_quorum_changes() -> None:
     street, inputs = Street(), []
     street.run_slots(0, 8)

@@ -42,7 +42,8 @@ RISKS: Final = {
     "hosted_members": "with invented readings of a hosted member, the operator can probe your "
     "readings; check that each listed bus is a real member",
     "partial_meter_files": "the operator can probe the readings of members outside the files",
-    "compare_offers": "the operator can ask one question a day about each member's demand; "
+    "compare_offers": "the operator can ask one question a day about each member's demand, and "
+    "with a corrupt party it can follow the live demand of a few; "
     "approve it only if the operator gets all members' readings from the grid operator anyway",
     "substation_meter": "this process can steer the live signal and learn more from it",
     "members.csv": "a row that holds for only a short time can reveal single readings",

@@ -39,7 +39,7 @@ class _Stored(msgspec.Struct, frozen=True):
 
 
 class ReliabilityRecord:
-    """What a party keeps for and from the comparisons. If it is lost, the others outvote it."""
+    """What a party keeps of the comparisons. If it is lost, honest parties outvote it."""
 
     def __init__(self, context: PartyContext) -> None:
         self._context, self._stored = context, _Stored()

@@ -73,10 +73,12 @@ class PartySums:
                 return state.on_input(sender, submission)
             case AttemptMessage(slot, attempt, inner) if is_party and (state := self._open(slot)):
                 return state.on_event(attempt, Received(sender, inner))
-            case SlotResult(slot, has_failed=False) if is_party and slot in self._slots:
-                notice = msgspec.structs.replace(message, values=())
-                is_confirmed = self._reports.confirms(sender, notice)
-                self._slots[slot].on_report(sender, notice if is_confirmed else None)
+            case SlotResult(slot, has_failed=False) if is_party:
+                # A party to which the operator has sent no readings has to apply the classes too.
+                if state := self._open(slot) if slot.kind == "audit" else self._slots.get(slot):
+                    notice = msgspec.structs.replace(message, values=())
+                    is_confirmed = self._reports.confirms(sender, notice)
+                    state.on_report(sender, notice if is_confirmed else None)
         return []
 
     def on_timer(self, name: str) -> list[Effect]:
