@@ -624,30 +624,51 @@ def test_columns_that_may_be_one_meter_are_rejected_in_two_tables(first, second,
 
 
 @pytest.mark.parametrize("has_export", [False, True])
-def test_a_gap_in_the_generation_keeps_the_consumption(has_export):
-    is_gap = HOURS.day == 3
-    columns = {"anna consumption": ANNA, "anna generation": np.where(is_gap, np.nan, SUN)}
+def test_generation_that_is_empty_at_night_is_reported_with_a_remedy(has_export):
+    columns = {"anna consumption": ANNA, "anna generation": np.where(SUN > 0, SUN, np.nan)}
     text = table(**columns | ({"anna export": FED_IN} if has_export else {}), ben=BEN)
     meter = read(text, warnings=(warnings := [])).meters["anna"]
-    assert (meter.quality == np.where(is_gap, Quality.ESTIMATED, Quality.MEASURED)).all()
-    is_exact = ~is_gap | (SUN == 0)
-    np.testing.assert_allclose(meter.net_kwh[is_exact], (ANNA - SUN)[is_exact], atol=1e-9)
-    assert (meter.import_kwh <= ANNA + 1e-9).all()
-    assert meter.net_kwh[is_gap].sum() == pytest.approx((ANNA - SUN)[is_gap].sum(), rel=0.2)
-    assert any("row 50, column anna generation: has no reading" in own for own in warnings)
-    as_read = read(text, estimates_gaps=False, allows_gaps=True).meters["anna"]
-    assert (as_read.quality[is_gap] != Quality.MEASURED).all()
+    assert ((meter.quality == Quality.MEASURED) == (SUN > 0)).all()
+    assert any(re.search(r"row 2, column anna generation.*missing = .zero", w) for w in warnings)
+    assert_energy(read(text, settings='missing = "zero"').meters["anna"], DRAWN, FED_IN)
 
 
-def test_a_plant_generates_nothing_before_its_first_reading():
-    kwh = np.where(HOURS.day < 3, np.nan, SUN)
-    meter = read(table(anna_consumption=ANNA, anna_generation=kwh, ben=BEN)).meters["anna"]
-    np.testing.assert_allclose(meter.net_kwh, ANNA - np.nan_to_num(kwh), atol=1e-9)
+@pytest.mark.parametrize("consumption", [ANNA, DRAWN])
+def test_an_empty_export_is_not_guessed_from_a_consumption_that_may_be_the_import(consumption):
+    text = table(
+        anna_consumption=consumption, anna_export=np.nan * SUN, anna_generation=SUN, ben=BEN
+    )
+    assert not read(text, warnings=(warnings := [])).meters["anna"].has_readings
+    assert any("anna export: has no reading" in warning for warning in warnings)
 
 
-@pytest.mark.parametrize("days", [[1], [3], [1, 2, 3, 4, 5, 6]])
-def test_an_empty_export_follows_from_consumption_and_generation(days):
-    fed_in = np.where(np.isin(HOURS.day, days), np.nan, FED_IN)
-    text = table(anna_consumption=ANNA, anna_export=fed_in, anna_generation=SUN, ben=BEN)
-    assert_energy(read(text, warnings=(warnings := [])).meters["anna"], DRAWN, FED_IN)
-    assert any("anna export" in warning for warning in warnings)
+@pytest.mark.parametrize("kwh", [ANNA, DRAWN])
+def test_a_column_without_a_direction_beside_generation_and_export_gives_the_import(kwh):
+    text = table(anna=kwh, anna_export=FED_IN, anna_generation=SUN, ben=BEN)
+    assert_energy(read(text).meters["anna"], DRAWN, FED_IN)
+
+
+def test_a_change_of_sign_is_rejected_only_if_the_generation_is_subtracted():
+    columns = {"anna export": FED_IN, "anna generation": np.append(SUN[:-11], -SUN[-11:])}
+    assert_energy(read(table(anna_consumption=DRAWN, **columns)).meters["anna"], DRAWN, FED_IN)
+    with pytest.raises(InputError, match="has another sign at 2026-06-06 1"):
+        read(table(anna_consumption=ANNA, **columns))
+
+
+def test_a_balance_beside_its_export_does_not_count_the_feed_in_twice():
+    text = table(anna_net=(ANNA - SUN).round(3), anna_export=FED_IN, ben=BEN)
+    with pytest.raises(InputError, match="the same feed-in as that of anna export"):
+        read(text)
+    assert len(read(text, settings='columns = { "anna net" = "net" }').meters) == 3
+
+
+def test_meters_with_similar_names_in_two_tables_stay_apart_if_that_is_stated():
+    kitchen = {"b_kwh.csv": table(school_kitchen=ANNA, ben=BEN, cafe=CAFE)}
+    others = {"dirk": CAFE + 1, "eva": BEN + 1}
+    files = kitchen | {"a_kwh.csv": table(school_import=2 * ANNA, **others)}
+    meters = read(files, settings='columns = { "school kitchen" = "import" }').meters
+    assert_energy(meters["school kitchen"], ANNA)
+    files = kitchen | {"a_kwh.csv": table(school_generation=SUN, **others)}
+    meters = read(files, direction="export").meters
+    assert_energy(meters["school"], fed_in=SUN)
+    assert_energy(meters["school kitchen"], ANNA)

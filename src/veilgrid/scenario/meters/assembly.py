@@ -47,9 +47,7 @@ class Assembler:
         )
         days, minutes = np.array(np.divmod(wall_times(begins, horizon.zone), DAY), np.int64)
         self._hours = minutes // 60
-        self._generation = GenerationRules(
-            horizon, self.options, self.diagnostics, days - days.min()
-        )
+        self._generation = GenerationRules(horizon, self.diagnostics, days - days.min())
 
     def build(self, name: str, channels: Sequence[Channel]) -> Meter:
         """Return the meter that has these channels. Errors go to the diagnostics."""
@@ -204,10 +202,6 @@ class Assembler:
             )
             self.diagnostics.add_warning(generation.location(), problem, advice)
             fed_in, generation = generation, None
-        elif generation and (load or plain) and not (has_export or drawn):
-            if fed_in:
-                self.diagnostics.add_warning(fed_in.location(), "is not read, because it is empty")
-            fed_in = None
         fed_in = fed_in and self._without_sign(fed_in)
         if plain and (drawn or load or ("net" in series and fed_in)):
             if fed_in and (drawn or load):
@@ -222,8 +216,8 @@ class Assembler:
                 self._reject_direction(generation, problem)
                 return {"export": generation}
             return {"net": self._net_demand(load, generation)}
-        if load and generation and fed_in and not drawn:
-            drawn, fed_in = self._generation.import_and_export(load, generation, fed_in)
+        if generation and fed_in and not drawn and (total := load or (None if is_net else plain)):
+            drawn = self._generation.drawn(total, generation, fed_in)
         if drawn is None and (drawn := load or plain):
             self._check_not_solar(drawn, is_alone=not fed_in)
         if drawn and not fed_in and (drawn is plain or (drawn.kwh < 0).any()):

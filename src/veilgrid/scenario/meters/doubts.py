@@ -37,7 +37,7 @@ def check_names(
     open_files = set[str]()
     for file, own in by_file.items():
         names = {channel.label.name for channel in own}
-        if _rejects_generation(own, known, diagnostics):
+        if _rejects_generation(own, options, diagnostics):
             continue
         if not own[0].is_table or own[0].settings.name or known & {*map(fold_name, names)}:
             checked += own
@@ -57,14 +57,19 @@ def check_names(
     # The columns of one meter may be in several tables.
     named = [c for c in checked if c.is_table and c.label.name and not c.settings.name]
     if named:
-        _rejects_generation(named, known, diagnostics)
-    directed = [channel for channel in named if channel.label.role]
-    siblings = {f: by_file[f] + [c for c in directed if c.file != f] for f in open_files}
+        _rejects_generation(named, options, diagnostics)
+    feeding = {c.label.name for c in named if c.label.role in ("export", "generation")}
+    drawing = [
+        c
+        for c in named
+        if c.label.role in ("import", "consumption") and c.label.name not in feeding
+    ]
+    siblings = {f: by_file[f] + [c for c in drawing if c.file != f] for f in open_files}
     return [_with_owner(c, siblings.get(c.file, ()), diagnostics) for c in checked]
 
 
 def _rejects_generation(
-    columns: Sequence[Channel], known: set[str], diagnostics: Diagnostics
+    columns: Sequence[Channel], options: MeterOptions, diagnostics: Diagnostics
 ) -> bool:
     """Reject ``anna generation`` beside ``anna balance``, which may be the same meter."""
     if not columns[0].is_table or columns[0].settings.name:
@@ -72,12 +77,14 @@ def _rejects_generation(
     by_name: dict[str, list[Channel]] = {}
     for channel in columns:
         by_name.setdefault(channel.label.name, []).append(channel)
-    error_count = len(diagnostics.errors)
+    known, error_count = {*map(fold_name, options.names)}, len(diagnostics.errors)
     for name, own in by_name.items():
         roles = {channel.label.role for channel in own}
         if not name or "generation" not in roles or roles & {"import", "export"}:
             continue
         is_alone = roles == {"generation"}
+        if is_alone and options.direction == "export":
+            continue
         for other in columns:
             is_own_meter = fold_name(other.label.name) in known or (
                 not is_alone and other.column in other.settings.columns
@@ -142,14 +149,29 @@ def _with_owner(channel: Channel, siblings: Sequence[Channel], diagnostics: Diag
     for other in siblings:
         if not (other.label.role and _extends(label.name, other.label.name)):
             continue
-        if channel.settings.columns.get(channel.column) in ("import", "export"):
-            if other.file != channel.file:
+        stated, is_elsewhere = (
+            channel.settings.columns.get(channel.column),
+            other.file != channel.file,
+        )
+        if stated == "export" or (stated == "import" and not is_elsewhere):
+            if is_elsewhere:
                 problem = f"is read as one meter with {other.column} in {other.file}"
                 advice = "if it is another meter, write its direction into the header instead"
                 diagnostics.add_warning(f"{channel.file} column {channel.column}", problem, advice)
             return replace(channel, label=replace(label, name=other.label.name))
         if not label.role and not (channel.kwh < 0).any():
             _reject(channel, [other, channel], diagnostics)
+        elif (
+            not label.role
+            and other.label.role == "export"
+            and other.column not in other.settings.columns
+        ):
+            setting = advise(channel.file, f'columns = {{ "{channel.column}" = "net" }}')
+            diagnostics.add_error(
+                f"{channel.file} column {channel.column}",
+                f"has negative values, which may be the same feed-in as that of {other.column}",
+                f"if so, remove one of the two; if it is another meter, {setting}",
+            )
     return channel
 
 
