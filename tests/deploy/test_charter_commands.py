@@ -1,5 +1,6 @@
 """Each ordinary change takes one command and the approvals, and then reaches every host."""
 
+import dataclasses
 import re
 import shutil
 import time
@@ -22,6 +23,8 @@ from veilgrid.deploy.members.descriptions import differences
 from veilgrid.deploy.members.host import Host
 from veilgrid.deploy.members.network import FLAT_LINE
 from veilgrid.deploy.members.service import check_edits
+from veilgrid.deploy.node.role import run_name
+from veilgrid.deploy.node.serve import journal_path
 from veilgrid.deploy.preflight import check_files
 from veilgrid.deploy.settings import DAILY_INPUTS_PORT_OFFSET
 from veilgrid.errors import InputError
@@ -167,14 +170,18 @@ def test_a_proposal_with_harmful_files_holds_up_no_other_change(
             )
         },
         {"public/buses.csv": buses + b"".join(b"b%d,customer,\n" % i for i in range(20_000))},
+        {"notes": b"\n" * 1_000_000},
     ]
     for files in harmful:
-        charter = Charter(old.settings, (*old.buses, "x", "y"), old.files | files)
+        added = () if "notes" in files else ("x", "y")
+        charter = Charter(old.settings, (*old.buses, *added), old.files | files)
         community.world.execute("operator", Propose(ChangeCharter(charter, digest(old))))
     community.world.run(3)
     with patch("veilgrid.deploy.members.descriptions.public_scenario") as parse:
-        assert len(community.call("charter", "show", "anna")["pending"]) == 3
-    parse.assert_not_called()
+        pending = community.call("charter", "show", "anna")["pending"]
+    assert len(pending) == 4
+    assert "too large to be shown" in pending[-1]["details"][-1]
+    assert parse.call_count == 0
     assert community.approve(change, "third", "fourth")["status"] == "approved"
 
 
@@ -188,6 +195,24 @@ def test_the_shown_lines_turn_the_old_file_into_the_new_one(founded: Path, count
     removed, added = ({line[1:] for line in edits if line[0] == sign} for sign in "-+")
     assert (set(texts[0]) - removed) | added == set(texts[1])
     assert len(edits) == 4 or count > 5000
+
+
+def test_a_member_that_the_charter_has_made_hosted_gets_a_link(
+    community: ChangingCommunity,
+) -> None:
+    change = community.call("charter", "set", "coop", "hosted_members=home-5")
+    community.approve(change, "third", "fourth")
+    community.world.skip_days(5)
+    community.world.run(5)
+    assert "home-5" in veilgrid("member", "link", community.dso, "home-5")
+
+
+@pytest.mark.parametrize("length", [6, 70, 200])
+def test_each_day_has_its_own_journal_whatever_the_name(founded: Path, length: int) -> None:
+    party = Host.open(founded / "coop").main
+    runs = [PlanningRun(0, "2026-10-26"), PlanningRun(1, "2026-10-27")]
+    days = [dataclasses.replace(party, planning_run=run) for run in runs]
+    assert len({journal_path(day, run_name(day, "n" * length)) for day in days}) == 2
 
 
 def test_a_new_house_and_a_flat_get_members(community: ChangingCommunity) -> None:

@@ -284,6 +284,11 @@ def test_a_member_that_lost_its_log_takes_only_the_one_that_it_joined_with(
     shutil.rmtree(cleo / "state")
     with pytest.raises(SetupError, match="belongs to another community"):
         install_admission(cleo, made_up_log(installed / "dso", join))
+    with zipfile.ZipFile(cleo.with_suffix(".bundle"), "w") as archive:
+        for name in ("deployment.toml", "nodes/cleo-site.toml", "keys/cleo-site.pem"):
+            archive.write(cleo / name, name)
+    with pytest.raises(SetupError, match="has joined a running community"):
+        veilgrid("join", cleo, cleo.with_suffix(".bundle"), "--accept-weaker-privacy")
     install_admission(cleo, decode_admission(make_admission(Host.open(community.dso), None)))
     assert "cleo-site" in read_state(Host.open(cleo).main).members
 
@@ -301,6 +306,21 @@ def test_a_bundle_replaces_no_certificate_that_it_has_not_proved(
         archive.write(home / "dso" / "keys" / "party-1.pem", "keys/coop-site.pem")
     veilgrid("join", coop, bundle)
     assert {path: path.read_bytes() for path in (coop / "keys").iterdir()} == before
+
+
+def test_a_founder_takes_no_other_party_and_no_foreign_key_for_its_own_name(
+    installed: Path, tmp_path: Path
+) -> None:
+    dso, anna = (shutil.copytree(installed / name, tmp_path / name) for name in ("dso", "anna"))
+    path, key = dso / "deployment.toml", Host.open(installed / "coop").main.me.verify_key
+    path.write_text(path.read_text().replace(key, fresh_signer().verify_key.hex()))
+    write_bundles(dso)
+    with pytest.raises(SetupError, match="the parties or the operator change"):
+        veilgrid("join", anna, dso / "bundles" / "anna.bundle")
+    # The host has requested that party too, but the bundle has no process file for it.
+    shutil.copy(installed / "coop" / "keys" / "coop-party.seed", anna / "keys")
+    with pytest.raises(SetupError, match="names another signing key for coop-party"):
+        veilgrid("join", anna, dso / "bundles" / "anna.bundle", "--accept-weaker-privacy")
 
 
 def test_a_founding_party_sees_what_it_approves(installed: Path, tmp_path: Path) -> None:

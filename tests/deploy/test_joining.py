@@ -173,7 +173,9 @@ def test_a_bundle_cannot_replace_a_party_unnoticed(hosts: dict[str, Path], tmp_p
     assert "parties" not in veilgrid("join", home, hosts["dso"] / "bundles" / "coop.bundle")
     key = party_keys(home)["third-party"]
     bundle = edited_bundle(hosts, tmp_path / "bundle", "deployment.toml", key, "ab" * 32)
-    output = veilgrid("join", home, bundle)
+    with pytest.raises(SetupError, match="the parties or the operator change"):
+        veilgrid("join", home, bundle)
+    output = veilgrid("join", home, bundle, "--accept-weaker-privacy")
     assert "warning: this bundle has changed the parties" in output
     assert f"third-party  {'ab' * 16}  (new)" in output
 

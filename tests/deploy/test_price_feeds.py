@@ -17,6 +17,7 @@ import pytest
 
 from veilgrid.deploy.daily import price_feeds
 from veilgrid.deploy.daily.calendar import horizon_on
+from veilgrid.deploy.daily.openadr import event_rates
 from veilgrid.deploy.daily.sources import (
     InputsFile,
     Source,
@@ -387,3 +388,19 @@ def test_periods_without_prices_count_towards_the_limit(monkeypatch) -> None:
     assert not price_feeds._parse_entsoe(f"<Document>{empty}</Document>".encode(), 1).rates
     with pytest.raises(ValueError, match="too many points"):
         price_feeds._parse_entsoe(f"<Document>{empty * 2}</Document>".encode(), 1)
+
+
+def test_only_the_repeats_of_an_event_within_the_span_are_expanded() -> None:
+    start_s = HORIZON.local_time(0).timestamp() + 3600 * 50_000
+    repeating = event("repeating", "PRICE", 0, [0.1, 0.2], duration="P9999Y")
+    ((rates, _),) = event_rates([repeating], "PRICE", start_s, start_s + 86_400)
+    assert len(rates) == 2 + 24
+    assert rates[2] == (start_s, start_s + 3600, 0.1)
+    with pytest.raises(ValueError, match="too many values"):
+        list(event_rates([repeating] * 8000, "PRICE", start_s, start_s + 86_400))
+
+
+def test_a_servers_text_in_a_failure_can_be_put_on_the_log(tmp_path: Path) -> None:
+    (tmp_path / "prices.json").write_text('{"service_response": {"\\ud800": [], "b": []}}')
+    reading = take_reading(Source(source="prices.json"), "buy", tmp_path, TYPICAL, HORIZON)
+    assert b"?" in reading.problem.encode()

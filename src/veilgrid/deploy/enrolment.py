@@ -51,6 +51,8 @@ REQUEST_SUFFIX: Final = ".request"
 BUNDLE_SUFFIX: Final = ".bundle"
 REQUESTS_FOLDER: Final = "requests"
 BUNDLES_FOLDER: Final = "bundles"
+LOG_ID_FILE: Final = "community.id"
+"""The ID of the log with which a host has joined. Its other files do not determine that ID."""
 HOST_SEED_FILE: Final = "vacant-buses.key"
 """The private half of `SigningRequest.host_key`, in ``keys/``."""
 SAFER_WHEN_HIGHER: Final = (
@@ -321,6 +323,11 @@ def install_bundle(
     if problems := list(_key_mismatches(folder, files, nodes)):
         bullets = "".join(f"\n  - {problem}" for problem in problems)
         raise SetupError(f"{where} is not for {folder}:{bullets}")
+    if not has_log and (folder / LOG_ID_FILE).exists():
+        raise SetupError(
+            f"{where} is a founder's bundle, but {folder} has joined a running community; "
+            "install the bundle that it joined with"
+        )
     if not has_log:
         _install_files(folder, files, nodes, where, accepts_weaker_privacy=accepts_weaker_privacy)
     return [
@@ -346,7 +353,10 @@ def _install_files(
     except UnicodeDecodeError:
         raise SetupError(f"{DEPLOYMENT_FILE} in {where} is not UTF-8 text") from None
     try:
-        losses = privacy_losses(read_deployment(folder / DEPLOYMENT_FILE), offered)
+        installed = read_deployment(folder / DEPLOYMENT_FILE)
+        losses = privacy_losses(installed, offered)
+        if installed.daily_inputs_port and _founders(installed) != _founders(offered):
+            losses.append("the parties or the operator change, and with them the community's ID")
     except (ConfigError, SetupError):  # This is the first bundle, or it repairs a damaged file.
         losses = []
     if not accepts_weaker_privacy:
@@ -381,6 +391,11 @@ def _install_files(
             continue
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         write_public(folder / name, files[name])
+
+
+def _founders(deployment: DeploymentFile) -> set[tuple[str, str, str]]:
+    entries = (entry for entry in deployment.process if entry.role in ("operator", "party"))
+    return {(entry.node, entry.role, entry.verify_key) for entry in entries}
 
 
 def reject_losses(losses: Sequence[str], where: str) -> None:
@@ -431,7 +446,10 @@ def _check_listed_keys(
 ) -> None:
     """Reject another key under an own name, which `key show` would confirm to other hosts."""
     listed = {entry.node: entry.verify_key for entry in offered.process}
-    for node in nodes:
+    for node in {
+        *nodes,
+        *(path.stem for path in folder.glob("keys/*.seed") if path.stem in listed),
+    }:
         if listed.get(node) != load_signer(folder / "keys" / f"{node}.seed").verify_key.hex():
             raise SetupError(f"{where} names another signing key for {node}; nothing was installed")
 

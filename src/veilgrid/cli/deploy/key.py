@@ -135,7 +135,7 @@ def rotate(
         remote = [node for node in rotated if node in keys.remote_processes()]
         if local := [node for node in rotated if (keys.keys / f"{node}.seed").exists()]:
             click.echo(f"new keys and certificates for {', '.join(local)} in {keys.keys}")
-        if remote:
+        if remote and not (host and host.best_informed()):  # With a log, they sign their own.
             click.echo(f"new certificates for {', '.join(remote)}, which keep their own keys")
         for path in bundles:
             click.echo(f"wrote {path}: send it back; `veilgrid join DIR FILE` installs it")

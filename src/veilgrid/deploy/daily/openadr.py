@@ -26,7 +26,10 @@ REQUEST_NAME: Final = "OpenADR"
 _FIRM_TYPE, _SHORTFALL_TYPE = "LOAD_SHED_DELTA_AVAILABLE", "DEMAND"
 _PAGE_SIZE: Final = 50
 _OBJECTS_MAX: Final = 10_000
-_REPEATS_MAX: Final = 10_000
+_SEARCH_BYTES_MAX: Final = 16_000_000
+_RATES_MAX: Final = 200_000
+_LIMITS_MAX: Final = 5000
+"""The server chooses its events, so their size, values and limits in a span are bounded."""
 
 
 class Ven:
@@ -86,6 +89,7 @@ class Ven:
     def _search(self, path: str, targets: Sequence[str], **query: str) -> list[Any]:
         """Return all pages of the untargeted objects, and of those that name a target."""
         objects: dict[str, Any] = {}
+        size = 0
         selections = [
             {"targetType": self._target_type, "targetValues": target}
             if self._target_type
@@ -96,7 +100,10 @@ class Ven:
             for skip in range(0, _OBJECTS_MAX, _PAGE_SIZE):
                 parameters = urlencode({**query, **selection, "skip": skip, "limit": _PAGE_SIZE})
                 url = f"{self._url}/{path}?{parameters}"
-                page = json.loads(fetch(url, self._context, headers=self._headers()))
+                body = fetch(url, self._context, headers=self._headers())
+                if (size := size + len(body)) > _SEARCH_BYTES_MAX:
+                    raise ValueError(f"the server's {path} exceed {_SEARCH_BYTES_MAX} bytes")
+                page = json.loads(body)
                 objects |= {entry["id"]: entry for entry in page}
                 if len(page) < _PAGE_SIZE:
                     break
@@ -105,23 +112,46 @@ class Ven:
         return list(objects.values())
 
 
-def event_rates(event: Any, payload_type: str, until_s: float) -> tuple[list[Rate], str]:
-    """Return an event's rates of one payload type, and their unit.
+def event_rates(
+    events: Sequence[Any], payload_type: str, from_s: float, until_s: float
+) -> Iterator[tuple[list[Rate], str]]:
+    """Yield each event's rates of one payload type, which include those in a span, and their unit.
 
     An event with a ``duration`` ends then, and repeats its intervals if they are shorter.
+
+    Raises
+    ------
+    ValueError
+        The events have too many values.
     """
+    count_max = _RATES_MAX
+    for event in events:
+        rates, unit = _rates(event, payload_type, from_s, until_s, count_max)
+        count_max -= len(rates)
+        yield rates, unit
+
+
+def _check_count(count: int, count_max: int) -> None:
+    if count > count_max:
+        raise ValueError("the server's events have too many values")
+
+
+def _rates(
+    event: Any, payload_type: str, from_s: float, until_s: float, count_max: int
+) -> tuple[list[Rate], str]:
     if not any(
         payload["type"] == payload_type
         for interval in event.get("intervals") or ()
         for payload in interval.get("payloads") or ()
     ):
         return [], ""  # The times of an unrelated event need not be valid.
-    rates, first_s, last_s = [], math.inf, -math.inf
+    rates, first_s, last_s = list[Rate](), math.inf, -math.inf
     for start_s, length_s, payloads in _intervals(event):
         first_s, last_s = min(first_s, start_s), max(last_s, start_s + length_s)
         for values in (
             payload["values"] for payload in payloads if payload["type"] == payload_type
         ):
+            _check_count(len(rates) + len(values), count_max)
             edges = [
                 start_s,
                 *(start_s + length_s * (k + 1) / len(values) for k in range(len(values))),
@@ -132,7 +162,9 @@ def event_rates(event: Any, payload_type: str, until_s: float) -> tuple[list[Rat
     if rates and event.get("duration") and last_s > first_s:
         end_s, cycle_s = first_s + parse_duration_s(event["duration"]), last_s - first_s
         count = math.ceil((min(end_s, until_s) - first_s) / cycle_s)
-        shifts = [k * cycle_s for k in range(max(count - _REPEATS_MAX, 1), count)]
+        first = max(math.floor((from_s - first_s) / cycle_s), 1)
+        _check_count((max(count - first, 0) + 1) * len(rates), count_max)
+        shifts = [k * cycle_s for k in range(first, count)]
         rates = [
             Rate(start_s + shift, min(stop_s + shift, end_s), value)
             for shift in (0.0, *shifts)
@@ -193,7 +225,7 @@ def event_limits(
     """
     sides = []
     for payload_type in LIMIT_TYPES:
-        parts = (event_rates(event, payload_type, end_s) for event in events)
+        parts = event_rates(events, payload_type, start_s, end_s)
         sides.append(
             [
                 Rate(begin_s, stop_s, 1e3 * power_unit_factor(unit or declared) * factor * value)
@@ -202,6 +234,7 @@ def event_limits(
                 if begin_s < end_s and stop_s > start_s and not math.isnan(value)
             ]
         )
+    _check_count(sum(map(len, sides)), _LIMITS_MAX)
     edges = {min(max(s, start_s), end_s) for rates in sides for rate in rates for s in rate[:2]}
     requests: list[Request] = []
     for begin_s, stop_s in pairwise(sorted(edges)):

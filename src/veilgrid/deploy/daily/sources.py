@@ -202,12 +202,17 @@ def take_reading(
         values = np.round(read_source(source, quantity, folder, typical, horizon, notes.append), 9)
     except ValueError as error:
         wait_s = error.wait_s if isinstance(error, SourceBusy) else 0.0
-        return Reading(problem=str(error), wait_s=wait_s)
+        return Reading(problem=_encodable(str(error)), wait_s=wait_s)
     return Reading(
         values=tuple(None if math.isnan(value) else value for value in values.tolist()),
         problem="the source does not cover them" if np.isnan(values).any() else "",
-        notes=tuple(notes),
+        notes=tuple(map(_encodable, notes)),
     )
+
+
+def _encodable(text: str) -> str:
+    """Replace the lone surrogates that JSON allows in a server's text, but the log does not."""
+    return text.encode(errors="replace").decode()
 
 
 def read_source(
@@ -274,9 +279,9 @@ def _read(
     context = tls_context(folder / source.authority if source.authority else None)
     if source.openadr:
         events = connect_ven(source, folder, address).events(source.program, source.targets)
-        end_s = horizon.local_time(horizon.interval_count).timestamp()
+        start_s, end_s = (horizon.local_time(k).timestamp() for k in (0, horizon.interval_count))
         for kind in _OPENADR_PAYLOAD_TYPES[quantity]:
-            parts = [convert(*event_rates(event, kind, end_s)) for event in events]
+            parts = [convert(*part) for part in event_rates(events, kind, start_s, end_s)]
             yield by_interval([rate for part in parts for rate in part])
         return
     if source.nordpool_entry:

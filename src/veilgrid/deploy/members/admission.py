@@ -17,7 +17,7 @@ from veilgrid.config import load
 from veilgrid.deploy.daily.messages import toml_text
 from veilgrid.deploy.daily.sources import InputsFile, charter_inputs
 from veilgrid.deploy.deployment_file import METER_FILES_FOLDER, validate_deployment
-from veilgrid.deploy.enrolment import HOST_SEED_FILE, REQUEST_SUFFIX, read_request
+from veilgrid.deploy.enrolment import HOST_SEED_FILE, LOG_ID_FILE, REQUEST_SUFFIX, read_request
 from veilgrid.deploy.folder_files import PORT_MAX, STATUS_PORT_OFFSET, node_text
 from veilgrid.deploy.log import folder as log_folder
 from veilgrid.deploy.log.changes import enact
@@ -62,8 +62,6 @@ from veilgrid.runtime.audit_log import load_signer
 from veilgrid.secret import SystemRandomness
 from veilgrid.signature import KEY_LENGTH
 
-_ID_FILE: Final = "community.id"
-"""The ID of the log with which a host has joined. Its other files do not determine that ID."""
 _HEADER: Final = (
     "# The community when this host joined. `veilgrid charter show` prints what applies now.\n"
 )
@@ -145,9 +143,9 @@ def install_admission(folder: Path, admission: Admission) -> list[ProcessEntry]:
     day, own = _own_entries(folder, state)
     if is_new := not (folder / DEPLOYMENT_FILE).exists():
         _check_requested(folder, own)
-        (folder / _ID_FILE).unlink(missing_ok=True)
+        (folder / LOG_ID_FILE).unlink(missing_ok=True)
         if admission.log:
-            write_public(folder / _ID_FILE, f"{admission.log_id.hex()}\n".encode())
+            write_public(folder / LOG_ID_FILE, f"{admission.log_id.hex()}\n".encode())
         _write_files(folder, state, day, own, admission.status_port)
     elif not _lists(read_deployment(folder / DEPLOYMENT_FILE), own):
         raise SetupError(f"{folder} takes part in a deployment already; choose another folder")
@@ -156,7 +154,7 @@ def install_admission(folder: Path, admission: Admission) -> list[ProcessEntry]:
         if _own_log_id(folder, settings) != admission.log_id.hex():
             raise SetupError(f"{folder} belongs to another community; choose another folder")
         # Any other host fetches the log itself, and compares the founding with its own files.
-        if admission.log and (folder / _ID_FILE).exists():
+        if admission.log and (folder / LOG_ID_FILE).exists():
             log_folder.install(settings, admission.log)
         if is_new:
             mark_unedited(settings)
@@ -168,7 +166,7 @@ def install_admission(folder: Path, admission: Admission) -> list[ProcessEntry]:
 
 def _own_log_id(folder: Path, settings: Settings) -> str:
     """Return the ID to which a folder is bound, whether or not it has stored a log."""
-    if (path := folder / _ID_FILE).exists():
+    if (path := folder / LOG_ID_FILE).exists():
         return path.read_text(errors="replace").strip()
     return log_folder.log_id(settings).hex()
 

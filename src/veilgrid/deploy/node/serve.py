@@ -41,6 +41,7 @@ WAIT_WARNING_S: Final = 30.0
 _IDLE_AFTER_S: Final = 300.0
 """This long after a run has ended, no peer is watching for silence any more."""
 _DAY_LENGTH_MAX: Final = 100
+_STEM_MAX: Final = 80
 _COMPACTION_INTERVAL_S: Final = 3600.0
 
 
@@ -151,8 +152,11 @@ class _Progress:
 
 def journal_path(settings: Settings, day: str) -> Path:
     """Return the file of a run's journal."""
-    file_stem = re.sub(r"[^A-Za-z0-9._-]+", "_", day)[:80]
-    return settings.journal_path.parent / f"{file_stem}.journal"
+    file_stem = re.sub(r"[^A-Za-z0-9._-]+", "_", day)
+    # The date and the number of a run are at the end of its name, and must not be cut off.
+    if len(file_stem) > _STEM_MAX and (settings.planning_run or settings.deployment.run != 1):
+        file_stem = f"{file_stem[: _STEM_MAX - 17]}-{hashlib.sha256(day.encode()).hexdigest()[:16]}"
+    return settings.journal_path.parent / f"{file_stem[:_STEM_MAX]}.journal"
 
 
 async def serve(

@@ -17,6 +17,7 @@ import msgspec
 from veilgrid.billing.archive import TERMS_FILE, load_revisions
 from veilgrid.billing.statements import Statement
 from veilgrid.billing.terms import BillingTerms
+from veilgrid.deploy.log.folder import read_state, settings_on
 from veilgrid.deploy.service.billing.bills import BILLS_FOLDER, PeriodRecord
 from veilgrid.deploy.service.directory import is_run_by_operator
 from veilgrid.deploy.settings import Settings, local_node_files, read_settings
@@ -43,7 +44,7 @@ class LinkedStatement(NamedTuple):
 
 
 def operator_settings(folder: Path) -> Settings:
-    """Return the operator's settings in a deployment folder.
+    """Return the operator's settings in a deployment folder, under the charter in force.
 
     Raises
     ------
@@ -51,8 +52,11 @@ def operator_settings(folder: Path) -> Settings:
         The folder is not that of an operator that bills.
     """
     for settings in map(read_settings, local_node_files(folder)):
-        if settings.me.role == "operator" and settings.deployment.service_offset:
-            return settings
+        if settings.me.role == "operator":
+            state = read_state(settings) if settings.deployment.daily_inputs_port else None
+            current = settings_on(settings, state, state.today if state else "")
+            if current.deployment.service_offset:
+                return current
     problem = "is not the operator's folder of a deployment with billing"
     raise InputError([Finding(str(folder), problem, "see `veilgrid help operator`")])
 
