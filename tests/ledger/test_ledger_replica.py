@@ -46,6 +46,7 @@ from veilgrid.ledger.pbft.messages import (
     Prepare,
     PreparedCertificate,
     PrePrepare,
+    QuorumCertificate,
     ReplicaSignature,
     Reply,
     Request,
@@ -57,9 +58,14 @@ from veilgrid.ledger.pbft.messages import (
     verify_lineage,
 )
 from veilgrid.ledger.pbft.replica import Replica
-from veilgrid.ledger.pbft.service import CHECKPOINT_OPERATION, Reconfiguration, configure_operation
+from veilgrid.ledger.pbft.service import (
+    CHECKPOINT_OPERATION,
+    Reconfiguration,
+    Service,
+    configure_operation,
+)
 from veilgrid.ledger.pbft.view_change_rules import select_proposals
-from veilgrid.ledger.pbft.wal_records import RECORDS
+from veilgrid.ledger.pbft.wal_records import RECORDS, SnapshotStored
 from veilgrid.machine import START, Decide, NodeId, Persist, Received, Send, TimerFired
 from veilgrid.runtime.simulator import NO_FAULTS, World, tampered
 
@@ -447,3 +453,60 @@ def test_starting_twice_changes_nothing() -> None:
     before = copy.deepcopy(replica.window)
     assert replica.handle(TimerFired(START)) == first
     assert replica.window == before
+
+
+def certified_history(replica_sets: list[list[str]], state: Any, end: int) -> SnapshotStored:
+    """Return a snapshot at ``end``, after changes that three outgoing replicas have certified."""
+    service, steps, signers = Service(Register(), GENESIS, 8, 16), [], ["r0", "r1", "r2"]
+    service.state = state
+
+    def certify(sequence: int) -> QuorumCertificate:
+        service.sequence = sequence
+        summary = service.summary(service.current_version())
+        signed_by = (
+            ReplicaSignature(n, NOTARY.sign(SIGNERS[n], "checkpoint", summary)) for n in signers
+        )
+        return QuorumCertificate(summary, tuple(signed_by))
+
+    for number, names in enumerate(replica_sets, 1):
+        service.configuration = Configuration(number, members(names), ())
+        steps.append((certify(32 * number), service.configuration))
+        signers = names[:3]
+    lineage = Lineage(tuple(steps), certify(end))
+    return SnapshotStored(lineage, service.snapshot(service.current_version()))
+
+
+def offer_snapshot(replica: Replica, stored: SnapshotStored) -> None:
+    """Answer a replica's requests for state, whichever peer it asks."""
+    for _ in range(4):
+        for effect in replica.handle(TimerFired("status")):
+            if isinstance(effect, Send) and isinstance(effect.message, FetchState):
+                part = StatePart(effect.message.sequence, 0, 1, stored.snapshot)
+                replica.handle(Received(effect.to, part))
+
+
+def test_a_replica_that_missed_two_changes_catches_up_only_with_their_lineage() -> None:
+    """With a lineage that skipped a change, it later forgot its view and could vote twice."""
+    replica = Replica("r3", GENESIS, SIGNERS["r3"], Register(), [], FAST, cheap_verify)
+    original = ["r0", "r1", "r2", "r3"]
+    stored = certified_history([["r0", "r1", "r4", "r3"], original], (1, 1), 72)
+    for vote in stored.lineage.stable.signatures:
+        checkpoint = Checkpoint(stored.lineage.stable.summary, vote.replica, vote.signature)
+        replica.handle(Received(vote.replica, checkpoint))
+    offer_snapshot(replica, stored)
+    assert replica.service.sequence == 0
+    replica.handle(Received("r0", stored.lineage))
+    offer_snapshot(replica, stored)
+    assert (replica.service.sequence, replica.lineage) == (72, stored.lineage)
+
+
+def test_replaced_replicas_cannot_lead_a_replica_into_another_history() -> None:
+    sets = [["r4", "r1", "r2", "r3"], ["r4", "r5", "r2", "r3"], ["r4", "r5", "r6", "r3"]]
+    own = certified_history(sets, (1, 1), 104)
+    replica = Replica("r3", GENESIS, SIGNERS["r3"], Register(), [own], FAST, cheap_verify)
+    forged = certified_history([["r0", "r1", "r2", "r3"]] * 4, (666, 1), 136)
+    real = certified_history(sets, (2, 2), 112)
+    for stored, state in ((forged, (1, 1)), (real, (2, 2))):
+        replica.handle(Received("r4", stored.lineage))
+        offer_snapshot(replica, stored)
+        assert tuple(replica.service.state) == state

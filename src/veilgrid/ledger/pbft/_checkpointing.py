@@ -52,7 +52,9 @@ class Checkpointing(ReplicaState):
         if sequence <= self.window.low:
             return []
         if sequence > self.service.sequence:
-            self.transfer.set_target(Lineage(self.reconfigurations, certificate))
+            # For a later configuration, the steps that lead to it must come from a peer's lineage.
+            if certificate.summary.configuration_digest == self.configuration.digest():
+                self.transfer.set_target(Lineage(self.reconfigurations, certificate))
             return []
         version = self.state_versions.get(sequence)
         if version is None or self.service.summary(version) != certificate.summary:

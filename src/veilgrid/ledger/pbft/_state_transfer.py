@@ -102,7 +102,9 @@ class StateTransfer(ViewChangeProtocol):
         is_being_fetched = self.service.sequence < sequence <= self.transfer.sequence
         if sequence <= self.window.low or is_being_fetched:
             return []
-        if len(lineage.reconfigurations) < len(self.reconfigurations):
+        # Replicas that have been replaced could certify a history that leaves this one's.
+        configurations = (self.genesis, *(step[1] for step in lineage.reconfigurations))
+        if self.configuration not in configurations:
             return []
         if verify_lineage(self._signing, self.genesis, lineage) is None:
             return []
@@ -154,7 +156,8 @@ class StateTransfer(ViewChangeProtocol):
         self.state_versions = {sequence: service.current_version()}
         if len(lineage.reconfigurations) > len(self.reconfigurations):
             self.reconfigurations = lineage.reconfigurations
-            self._configure(lineage.reconfigurations[-1][1])
+            if (last_configuration := lineage.reconfigurations[-1][1]) != self.configuration:
+                self._configure(last_configuration)  # This forgets the view.
         self._make_stable(lineage.stable)
         self._next_sequence = max(self._next_sequence, sequence + 1)
         last = service.last_number
