@@ -38,7 +38,7 @@ from veilgrid.pki import anonymous_client_context
 from veilgrid.runtime import codec
 from veilgrid.runtime.codec import pack_header
 from veilgrid.runtime.handshake import authenticate_server, open_socket
-from veilgrid.runtime.link import LinkLimits, RunIdentity
+from veilgrid.runtime.link import Hello, LinkLimits, RunIdentity
 
 
 def test_messages_arrive_in_order_both_ways_and_are_acknowledged(tmp_path: Path) -> None:
@@ -470,5 +470,77 @@ def test_a_caller_that_is_accepted_as_the_endpoint_closes_is_hung_up_on(tmp_path
             await node.endpoint.close()  # The handshake's task has not had a turn yet.
             assert accepted.fileno() == -1
             assert caller.recv(1) == b""
+
+    real(main())
+
+
+async def dial_as_a(port: int) -> ssl.SSLSocket:
+    """Return an authenticated connection to B that has sent no hello."""
+    sock, key = await open_socket(B, "127.0.0.1", port, 5), signer_of(B).verify_key
+    return await authenticate_server(sock, A, signer_of(A), "", peer=B, verify_key=key, timeout_s=5)
+
+
+def hello_frame(instance_id: bytes) -> bytes:
+    body = msgspec.msgpack.encode(Hello(instance_id, bytes(16), 0))
+    return pack_header(codec.HELLO, len(body), 0, 0) + body
+
+
+@pytest.mark.parametrize("is_handshake_late", [False, True])
+def test_a_link_outlasts_the_late_hello_of_a_process_that_has_ended(
+    tmp_path: Path, is_handshake_late: bool
+) -> None:
+    async def main() -> None:
+        first, other = Node(A, tmp_path, limits=LinkLimits(**FAST)), Node(B, tmp_path)
+        port = other.listen()
+        other.endpoint.update_peers([peer(A)])
+        async with nodes(first, other):
+            old = None if is_handshake_late else await dial_as_a(port)
+            first.endpoint.update_peers([peer(B, port)])
+            for number in range(3):
+                first.say(B, number)
+                other.say(A, number)
+            await until(lambda: len(first.numbers) == len(other.numbers) == 3)
+            await asyncio.gather(*(node.endpoint.wait_drained(5) for node in (first, other)))
+            with old or await dial_as_a(port) as sock, contextlib.suppress(OSError):
+                sock.send(hello_frame(b"o" * 16))
+                await until(lambda: not is_handshake_late or first.endpoint.metrics.connections > 1)
+            first.say(B, 3)
+            other.say(A, 3)
+            await until(lambda: 3 in first.numbers and 3 in other.numbers)
+            assert first.numbers == other.numbers == [0, 1, 2, 3]
+
+    real(main())
+
+
+def test_a_peer_holds_no_more_than_two_connections_without_a_hello(tmp_path: Path) -> None:
+    async def main() -> None:
+        other = Node(B, tmp_path)
+        port = other.listen()
+        other.endpoint.update_peers([peer(A)])
+        async with nodes(other):
+            with contextlib.ExitStack() as stack:
+                for _ in range(6):
+                    stack.enter_context(await dial_as_a(port))
+                await until(lambda: other.endpoint.metrics.connections == 6)
+                assert len(other.endpoint._connections) == 2
+
+    real(main())
+
+
+def test_frames_behind_a_hello_wait_for_the_pause_that_the_peer_owes(tmp_path: Path) -> None:
+    async def main() -> None:
+        other = Node(B, tmp_path, limits=LinkLimits(receive_frames_per_s=1.0))
+        port, body = other.listen(), CODEC.encode(Vote(1, 0))
+        other.endpoint.update_peers([peer(A)])
+        frames = b"".join(pack_header(codec.DATA, len(body), k + 1, 0) + body for k in range(100))
+        async with nodes(other):
+            with contextlib.ExitStack() as stack:
+                for number in range(1, 4):
+                    sock = stack.enter_context(await dial_as_a(port))
+                    sock.send(hello_frame(bytes([number]) * 16) + frames)
+                    await until(lambda: len(other.received) >= 100)
+                await until(lambda: other.endpoint.metrics.connections == 3)
+                await asyncio.sleep(0.05)
+                assert len(other.received) == 100
 
     real(main())

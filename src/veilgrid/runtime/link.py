@@ -13,11 +13,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+import secrets
 import ssl
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Any, Final, Protocol
+from typing import Any, Final, NoReturn, Protocol
 
 import msgspec
 
@@ -32,10 +33,12 @@ _HELLO_LENGTH_MAX: Final = 384
 _UNKNOWN_INSTANCE: Final = bytes(16)
 _RESTRICTED_REFILL_S: Final = 4.0
 _RESTRICTED_FRAMES_PER_S: Final = 500.0
+_MISMATCHES_MAX: Final = 3
+"""So many hellos in a row that contradict a session end it. A single one may merely be old."""
 
 
 Receipt = tuple[bytes, int]
-"""The peer's instance id and a frame's sequence number, to which an acknowledgement refers."""
+"""The id of a session and a frame's sequence number, to which an acknowledgement refers."""
 
 
 class RunIdentity(msgspec.Struct, frozen=True, array_like=True):
@@ -110,6 +113,7 @@ class Link:
 
     __slots__ = (
         "_first",
+        "_mismatch_count",
         "_position",
         "byte_bucket",
         "clock_ahead_s",
@@ -119,27 +123,36 @@ class Link:
         "failure",
         "frame_bucket",
         "has_timer",
+        "instance_id",
         "last_acknowledged",
         "limits",
         "peer_instance_id",
+        "pending",
         "queued_bytes",
+        "session_id",
         "unacknowledged",
     )
 
     def __init__(self, limits: LinkLimits, now: float) -> None:
         self.set_limits(limits, now)
         self.connection: Connection | None = None
-        self.peer_instance_id = _UNKNOWN_INSTANCE
+        self.pending: list[Connection] = []  # The connections whose hello has not arrived.
+        self.instance_id = secrets.token_bytes(len(_UNKNOWN_INSTANCE))
+        self._mismatch_count = 0
+        self._begin_session(_UNKNOWN_INSTANCE)
         self.unacknowledged: deque[bytes] = deque()
         self._first = 1  # The sequence number of unacknowledged[0].
         self._position = 0  # The index in unacknowledged of the next frame to write.
         self.queued_bytes = 0
-        self.delivered = 0  # The last sequence number that was passed to the state machine.
-        self.consumed = 0  # The last one that was fully processed; this is what is acknowledged.
-        self.last_acknowledged = 0  # Last acknowledgement that was written.
         self.has_timer = False  # A delayed acknowledgement is scheduled.
         self.failure: TransportError | None = None
         self.clock_ahead_s = 0.0  # How far the peer's clock was ahead at its last hello.
+
+    def _begin_session(self, peer_instance_id: bytes) -> None:
+        self.peer_instance_id, self.session_id = peer_instance_id, secrets.token_bytes(8)
+        self.delivered = 0  # The last sequence number that was passed to the state machine.
+        self.consumed = 0  # The last one that was fully processed; this is what is acknowledged.
+        self.last_acknowledged = 0  # Last acknowledgement that was written.
 
     def set_limits(self, limits: LinkLimits, now: float) -> None:
         """Apply the limits of this peer. Its rates are kept here, so a reconnect resets nothing."""
@@ -177,20 +190,35 @@ class Link:
             self._first += 1
             self._position -= 1
 
-    def resume(self, own_instance_id: bytes, hello: Hello) -> None:
-        """Resume or restart the session according to the peer's hello."""
+    def resume(self, hello: Hello) -> None:
+        """Resume or restart the session according to the peer's hello.
+
+        Raises
+        ------
+        MalformedFrame
+            The hello contradicts the session.
+        """
         if hello.instance_id != self.peer_instance_id:
-            self.peer_instance_id = hello.instance_id
-            self.delivered = self.consumed = self.last_acknowledged = 0
-        elif hello.peer_instance_id != own_instance_id and self._first > 1:
-            raise wire.MalformedFrame("the peer's hello is older than its own acknowledgements")
-        if hello.peer_instance_id == own_instance_id:
+            self._begin_session(hello.instance_id)
+        elif hello.peer_instance_id != self.instance_id and self._first > 1:
+            self._reject("the peer's hello is older than its own acknowledgements")
+        if hello.peer_instance_id == self.instance_id:
             position = hello.delivered + 1 - self._first
             if not 0 <= position <= len(self.unacknowledged):
-                raise wire.MalformedFrame("the peer claims frames that were never sent")
+                self._reject("the peer claims frames that were never sent")
             self._position = position
         else:
             self._first, self._position = 1, 0
+        self._mismatch_count = 0
+
+    def _reject(self, problem: str) -> NoReturn:
+        """Reject a hello. If that recurs, appear to the peer as a process that has restarted."""
+        self._mismatch_count += 1
+        if self._mismatch_count >= _MISMATCHES_MAX:
+            self.instance_id = secrets.token_bytes(len(_UNKNOWN_INSTANCE))
+            self._first, self._position, self._mismatch_count = 1, 0, 0
+            self._begin_session(_UNKNOWN_INSTANCE)
+        raise wire.MalformedFrame(problem)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -380,10 +408,9 @@ class Connection:
                 raise wire.MalformedFrame("the first frame must be a hello")
             try:
                 hello = _hello_decoder.decode(frame.body)
-            except msgspec.DecodeError:
+            except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
                 raise wire.MalformedFrame("the peer's hello is malformed") from None
             endpoint.attach(self, hello)
-            self._throttle(0)  # The peer may owe a pause from its previous connection.
             return
         endpoint.metrics.frames_received += 1
         if frame.acknowledged:
@@ -392,7 +419,7 @@ class Connection:
             if frame.sequence == link.delivered + 1:
                 message = endpoint.codec.decode(frame.body)
                 link.delivered += 1
-                receipt = (link.peer_instance_id, link.delivered)
+                receipt = (link.session_id, link.delivered)
                 endpoint.deliver(self.node, message, receipt)
             elif frame.sequence <= link.delivered:
                 endpoint.metrics.repeats_dropped += 1
@@ -407,6 +434,10 @@ class Connection:
         if (link := self.link) is None:
             return
         frame_count, self._frames_read = self._frames_read, 0
+        self.charge(link, byte_count, frame_count)
+
+    def charge(self, link: Link, byte_count: int, frame_count: int) -> None:
+        """Count what has been read against a link's rates, and pause while it exceeds them."""
         wait = max(
             link.byte_bucket.take(byte_count, self.last_received_s),
             link.frame_bucket.take(frame_count, self.last_received_s),

@@ -15,7 +15,6 @@ import contextlib
 import logging
 import math
 import random
-import secrets
 import ssl
 import time
 from collections.abc import Callable, Iterable, Set
@@ -51,6 +50,8 @@ from veilgrid.signature import SupportsSigning
 
 _log = logging.getLogger("veilgrid.runtime.transport")
 _jitter = random.SystemRandom()
+_PENDING_MAX: Final = 2
+"""The connections of one peer that may wait for its hello: both sides can dial at once."""
 CLOCK_DIFFERENCE_S: Final = 10.0
 """The smallest offset of a peer's clock that is reported as a problem."""
 
@@ -147,7 +148,6 @@ class Endpoint:
         self._last_heartbeat_s = self.now()
         self.heartbeat_s = self.limits.heartbeat_s
         self.port: int | None = None
-        self._instance_id = secrets.token_bytes(16)
         self._channel = channel
         self._connected: set[NodeId] = set()
         self._peers: dict[NodeId, Peer] = {}
@@ -309,7 +309,7 @@ class Endpoint:
     def acknowledge(self, peer: NodeId, receipt: Receipt) -> None:
         """Acknowledge that the message of ``receipt`` has been fully processed."""
         link = self._links.get(peer)
-        if link is None or link.peer_instance_id != receipt[0]:
+        if link is None or link.session_id != receipt[0]:
             return  # The peer has restarted or left in the meantime.
         link.consumed = max(link.consumed, receipt[1])
         if link.consumed - link.last_acknowledged >= 64:
@@ -448,8 +448,12 @@ class Endpoint:
         connection = Connection(self, sock, node)
         self._connections.add(connection)
         link = self._links[node]
+        link.pending.append(connection)
+        if len(link.pending) > _PENDING_MAX:
+            link.pending[0].close("replaced by a newer connection")
+        connection.charge(link, 0, 0)  # The peer may owe a pause from its previous connection.
         hello = Hello(
-            self._instance_id, link.peer_instance_id, link.delivered, self._run, self.clock()
+            link.instance_id, link.peer_instance_id, link.delivered, self._run, self.clock()
         )
         connection.post(wire.HELLO, msgspec.msgpack.encode(hello))
         return connection
@@ -475,7 +479,10 @@ class Endpoint:
         if previous is not None:
             previous.link = None
             previous.close("replaced by a newer connection")
-        link.resume(self._instance_id, hello)
+        link.pending.remove(connection)
+        for other in list(link.pending):  # Their hellos would be outdated, in both directions.
+            other.close("replaced by a newer connection")
+        link.resume(hello)
         link.failure = None
         link.connection, connection.link = connection, link
         connection.is_attached = True
@@ -503,6 +510,8 @@ class Endpoint:
         self._connections.discard(connection)
         link = self._links.get(node)
         if link is not None:
+            if connection in link.pending:
+                link.pending.remove(connection)
             if failure is not None:
                 if not isinstance(link.failure, RunMismatch):
                     link.failure = failure
