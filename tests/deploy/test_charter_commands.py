@@ -17,7 +17,7 @@ from tests.support.free_ports import free_ports
 from veilgrid.control.flexibility.settings import FlexibilitySettings
 from veilgrid.deploy.daily.prices import day_terms
 from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.log.records import ChangeCharter, Charter, Move, Propose, digest
+from veilgrid.deploy.log.records import ChangeCharter, Charter, Move, Propose, Rejection, digest
 from veilgrid.deploy.members.charter import with_new_bus
 from veilgrid.deploy.members.descriptions import differences
 from veilgrid.deploy.members.host import Host
@@ -170,17 +170,17 @@ def test_a_proposal_with_harmful_files_holds_up_no_other_change(
             )
         },
         {"public/buses.csv": buses + b"".join(b"b%d,customer,\n" % i for i in range(20_000))},
-        {"notes": b"\n" * 1_000_000},
     ]
     for files in harmful:
-        added = () if "notes" in files else ("x", "y")
-        charter = Charter(old.settings, (*old.buses, *added), old.files | files)
+        charter = Charter(old.settings, (*old.buses, "x", "y"), old.files | files)
         community.world.execute("operator", Propose(ChangeCharter(charter, digest(old))))
+    padded = replace(old, files=old.files | {"notes": b"\n" * 200_000})
+    answer = community.world.execute("operator", Propose(ChangeCharter(padded, digest(old))))
+    assert answer.rejection == Rejection.INVALID_CHARTER
     community.world.run(3)
     with patch("veilgrid.deploy.members.descriptions.public_scenario") as parse:
         pending = community.call("charter", "show", "anna")["pending"]
-    assert len(pending) == 4
-    assert "too large to be shown" in pending[-1]["details"][-1]
+    assert len(pending) == 3
     assert parse.call_count == 0
     assert community.approve(change, "third", "fourth")["status"] == "approved"
 

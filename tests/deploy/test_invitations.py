@@ -4,6 +4,7 @@ import json
 import re
 import shlex
 import shutil
+import threading
 import time
 import zipfile
 from collections.abc import Iterator
@@ -16,7 +17,7 @@ import pytest
 from tests.support.changing_community import ChangingCommunity, create_hosts
 from tests.support.community import veilgrid
 from tests.support.log_world import LogWorld, entry, settings_of
-from veilgrid.deploy.enrolment import make_request, write_bundles
+from veilgrid.deploy.enrolment import make_request, privacy_losses, write_bundles
 from veilgrid.deploy.log.folder import export, log_id, read_state
 from veilgrid.deploy.log.records import ChangeCharter, Charter, Found, Propose, digest
 from veilgrid.deploy.members.admission import (
@@ -27,14 +28,19 @@ from veilgrid.deploy.members.admission import (
 )
 from veilgrid.deploy.members.edited_rules import propose_installed
 from veilgrid.deploy.members.host import Host, provisional_state
-from veilgrid.deploy.members.invitations import decode_invitation, encode_invitation
+from veilgrid.deploy.members.invitations import (
+    decode_invitation,
+    encode_invitation,
+    load_issued,
+    lock_issued,
+)
 from veilgrid.deploy.members.join import preview_invitation
-from veilgrid.deploy.members.membership import invite_members
+from veilgrid.deploy.members.membership import admit_invited, invite_members, invite_to_restore
 from veilgrid.deploy.members.port import Request, call_operator, sign
 from veilgrid.deploy.members.service import check_edits
 from veilgrid.deploy.preflight import check_files
 from veilgrid.deploy.service.founding import founding_record
-from veilgrid.deploy.settings import read_settings
+from veilgrid.deploy.settings import read_deployment, read_settings
 from veilgrid.errors import InputError, SetupError, Unreachable
 from veilgrid.runtime.audit_log import fresh_signer
 from veilgrid.scenario.folders import open_scenario
@@ -165,6 +171,32 @@ def test_an_invitation_admits_one_member_once(community: ChangingCommunity) -> N
     with pytest.raises(InputError, match="has been used"):
         community.join("cleo", token)
     assert community.members() == {"anna-site"}
+
+
+def test_a_new_invitation_withdraws_the_key_that_has_used_the_earlier_one(
+    community: ChangingCommunity,
+) -> None:
+    dso, expires_s = community.dso, time.time() + 600
+    invite_to_restore(dso, "anna", expires_s)
+    foreign = make_request(community.home / "thief", "anna", (), ("home-1",), "127.0.0.1", 0)
+    admit_invited(Host.open(dso), "anna", foreign.read_bytes(), time.time())
+    assert len(community.state("dso").proposals) == 1
+    public = (community.home / "anna" / "anna.request").read_bytes()
+    with pytest.raises(InputError, match="has been used"):
+        admit_invited(Host.open(dso), "anna", public, time.time())
+    invite_to_restore(dso, "anna", expires_s)
+    assert not community.state("dso").proposals
+
+
+def test_an_invitation_waits_for_a_join_that_is_in_progress(community: ChangingCommunity) -> None:
+    arguments = community.dso, {"cleo": ("home-2",)}, time.time() + 600
+    inviting = threading.Thread(target=invite_members, args=arguments)
+    with lock_issued(community.dso):
+        inviting.start()
+        inviting.join(1.0)
+        assert load_issued(community.dso, "cleo") is None
+    inviting.join()
+    assert load_issued(community.dso, "cleo").buses == ("home-2",)
 
 
 def test_an_invitation_permits_nothing_beyond_its_terms(community: ChangingCommunity) -> None:
@@ -317,6 +349,8 @@ def test_a_founder_takes_no_other_party_and_no_foreign_key_for_its_own_name(
     write_bundles(dso)
     with pytest.raises(SetupError, match="the parties or the operator change"):
         veilgrid("join", anna, dso / "bundles" / "anna.bundle")
+    rules = read_deployment(anna / "deployment.toml")
+    assert privacy_losses(rules, msgspec.structs.replace(rules, daily_inputs_port=0))
     # The host has requested that party too, but the bundle has no process file for it.
     shutil.copy(installed / "coop" / "keys" / "coop-party.seed", anna / "keys")
     with pytest.raises(SetupError, match="names another signing key for coop-party"):

@@ -5,6 +5,7 @@ Set VEILGRID_OPENADR_SPEC to the specification's openadr3.yaml to check both sid
 
 import json
 import os
+import ssl
 import time
 from collections.abc import Iterator
 from email.utils import formatdate
@@ -17,7 +18,7 @@ import pytest
 
 from veilgrid.deploy.daily import price_feeds
 from veilgrid.deploy.daily.calendar import horizon_on
-from veilgrid.deploy.daily.openadr import event_rates
+from veilgrid.deploy.daily.openadr import Ven, event_rates
 from veilgrid.deploy.daily.sources import (
     InputsFile,
     Source,
@@ -404,3 +405,12 @@ def test_a_servers_text_in_a_failure_can_be_put_on_the_log(tmp_path: Path) -> No
     (tmp_path / "prices.json").write_text('{"service_response": {"\\ud800": [], "b": []}}')
     reading = take_reading(Source(source="prices.json"), "buy", tmp_path, TYPICAL, HORIZON)
     assert b"?" in reading.problem.encode()
+
+
+def test_a_program_with_too_many_descriptors_is_rejected(server: Server) -> None:
+    descriptors = [{"payloadType": "PRICE"}] * 1000
+    server.pages["/programs"] = [
+        stored("PROGRAM", "p", programName="p", payloadDescriptors=descriptors)
+    ]
+    with pytest.raises(ValueError, match="too many values"):
+        Ven(server.url, ssl.create_default_context()).events("", ())

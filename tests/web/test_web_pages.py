@@ -265,6 +265,7 @@ def test_a_server_for_other_machines_asks_for_the_token_to_read(folder: Path) ->
     assert get(app, "/", headers={"authorization": f"Bearer {TOKEN}"})[0].status_code == 200
     assert get(app, "/", auth=("anybody", TOKEN))[0].status_code == 200
     assert get(app, "/", headers={"authorization": "Basic %%%"})[0].status_code == 401
+    assert get(app, "/", headers={"authorization": b"Basic \xff"})[0].status_code == 401
 
 
 def test_another_host_name_is_rejected(folder: Path) -> None:

@@ -423,6 +423,8 @@ def privacy_losses(installed: DeploymentFile, offered: DeploymentFile) -> list[s
         "fewer colluding parties could read your data": (
             lowest_degree(offered) < lowest_degree(installed)
         ),
+        "the community would have no log": installed.daily_inputs_port
+        and not offered.daily_inputs_port,
         "attestation is turned off": installed.attested and not offered.attested,
         "partial_meter_files lets the operator probe your readings": (
             offered.partial_meter_files and not installed.partial_meter_files

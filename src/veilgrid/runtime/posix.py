@@ -27,6 +27,14 @@ def raise_file_limit() -> int:
     return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
 
 
+def wait_for_lock(descriptor: int) -> None:
+    """Lock an open file exclusively until it is closed, as soon as nobody else has it locked."""
+    require_posix("locking a file")
+    import fcntl
+
+    fcntl.flock(descriptor, fcntl.LOCK_EX)
+
+
 def try_lock(descriptor: int) -> bool:
     """Lock an open file exclusively until it is closed; return False if that is not possible."""
     require_posix("locking a file")

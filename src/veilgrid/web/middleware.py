@@ -6,7 +6,6 @@ prevents cross-site request forgery.
 """
 
 import base64
-import binascii
 import hashlib
 import hmac
 import ipaddress
@@ -140,7 +139,7 @@ def _read_credential(header: str) -> str | None:
         return None
     try:
         return base64.b64decode(rest, validate=True).decode().partition(":")[2]
-    except (binascii.Error, UnicodeDecodeError):
+    except ValueError:
         return None
 
 

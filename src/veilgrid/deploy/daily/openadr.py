@@ -26,9 +26,10 @@ REQUEST_NAME: Final = "OpenADR"
 _FIRM_TYPE, _SHORTFALL_TYPE = "LOAD_SHED_DELTA_AVAILABLE", "DEMAND"
 _PAGE_SIZE: Final = 50
 _OBJECTS_MAX: Final = 10_000
+_DESCRIPTORS_MAX: Final = 100
 _SEARCH_BYTES_MAX: Final = 16_000_000
 _RATES_MAX: Final = 200_000
-_LIMITS_MAX: Final = 5000
+_LIMITS_MAX: Final = 10_000
 """The server chooses its events, so their size, values and limits in a span are bounded."""
 
 
@@ -68,6 +69,7 @@ class Ven:
         if len(matches) != 1:
             names = ", ".join(program["programName"] for program in programs) or "none"
             raise ValueError(f"set program to one of the server's programs: {names}")
+        _check_count(len(_descriptors(matches[0])), _DESCRIPTORS_MAX)
         events = [
             event | {"payloadDescriptors": _descriptors(event) + _descriptors(matches[0])}
             for event in self._search("events", targets, programID=matches[0]["id"])
@@ -105,6 +107,7 @@ class Ven:
                     raise ValueError(f"the server's {path} exceed {_SEARCH_BYTES_MAX} bytes")
                 page = json.loads(body)
                 objects |= {entry["id"]: entry for entry in page}
+                _check_count(len(objects), _OBJECTS_MAX)
                 if len(page) < _PAGE_SIZE:
                     break
             else:
@@ -133,7 +136,7 @@ def event_rates(
 
 def _check_count(count: int, count_max: int) -> None:
     if count > count_max:
-        raise ValueError("the server's events have too many values")
+        raise ValueError("the server's response has too many values")
 
 
 def _rates(

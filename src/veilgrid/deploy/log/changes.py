@@ -37,6 +37,8 @@ _START_DAYS_MAX: Final = 400
 _ADMISSIONS_PER_BUS_MAX: Final = 3
 """The limit on joins from one day on. The log forgets no member, so it must not take any number."""
 _BUSES_MAX: Final = 5000
+_LINES_MAX, _COMMAS_MAX = 200_000, 2_000_000
+"""They bound a charter's files, so that every host can show all differences of a change."""
 _SETTINGS_BYTES_MAX: Final = 500_000
 _BRACKETS_MAX: Final = 500
 """It bounds the nesting of the settings, so that decoding them exhausts no process's stack."""
@@ -265,6 +267,8 @@ def _is_well_formed(charter: Charter) -> bool:
         len(charter.settings) > _SETTINGS_BYTES_MAX
         or sum(map(charter.settings.count, (b"[", b"{"))) > _BRACKETS_MAX
         or len(charter.buses) > _BUSES_MAX
+        or sum(data.count(b"\n") + 1 for data in charter.files.values()) > _LINES_MAX
+        or sum(data.count(b",") for data in charter.files.values()) > _COMMAS_MAX
     ):
         return False
     try:

@@ -36,7 +36,6 @@ _NETWORK_FILES: Final = tuple(
 )
 _NETWORK_GROWTH_MAX: Final = 20_000
 """A network that a change enlarges by more bytes is not parsed, but only shown as text."""
-_SHOWN_LINES_MAX, _SHOWN_CELLS_MAX = 200_000, 2_000_000
 _COMPARED_LINES_MAX: Final = 5000
 """A longer span of changes is shown whole, because comparing it takes quadratic time."""
 RISKS: Final = {
@@ -211,10 +210,6 @@ def _differences_by_subject(old: Charter, new: Charter) -> Iterator[tuple[str, l
         lines += [f"added: bus {bus}{feeder}" for bus, feeder in feeders.items()]
         yield "buses", lines or ["the order of the buses changes"]
     names = sorted(n for n in old.files | new.files if old.files.get(n) != new.files.get(n))
-    content = b"\n".join(new.files.get(name, b"") for name in names)
-    if content.count(b"\n") > _SHOWN_LINES_MAX or content.count(b",") > _SHOWN_CELLS_MAX:
-        yield "files", ["warning: the new files are too large to be shown; do not approve them"]
-        return
     for name in names:
         risks = [f"warning: {RISKS[name]}"] if name in RISKS else []
         yield name, [*_file_differences(name, old.files.get(name), new.files.get(name)), *risks]

@@ -6,6 +6,9 @@ key with which the member signs its request. The operator stores only the public
 """
 
 import base64
+import contextlib
+import os
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -14,6 +17,7 @@ import msgspec
 from veilgrid.deploy.enrolment import REQUESTS_FOLDER
 from veilgrid.errors import Finding, InputError
 from veilgrid.pki import is_valid_name, write_public
+from veilgrid.runtime.posix import wait_for_lock
 from veilgrid.signature import KEY_LENGTH
 
 VALID_DAYS: Final = 14.0
@@ -99,6 +103,18 @@ def decode_invitation(token: str) -> MemberInvitation:
         pass
     advice = f"paste the whole token that begins with {_TOKEN_PREFIX}"
     raise InputError([Finding("--invitation", "is incomplete or not an invitation", advice)])
+
+
+@contextlib.contextmanager
+def lock_issued(folder: Path) -> Iterator[None]:
+    """Keep commands, pages and joining members from using the invitations at the same time."""
+    (folder / REQUESTS_FOLDER).mkdir(exist_ok=True)
+    descriptor = os.open(folder / REQUESTS_FOLDER, os.O_RDONLY)
+    try:
+        wait_for_lock(descriptor)
+        yield
+    finally:
+        os.close(descriptor)
 
 
 def save_issued(folder: Path, name: str, issued: IssuedInvitation) -> None:

@@ -30,6 +30,7 @@ from veilgrid.deploy.members.invitations import (
     IssuedInvitation,
     MemberInvitation,
     load_issued,
+    lock_issued,
     save_issued,
 )
 from veilgrid.deploy.members.network import public_scenario
@@ -73,10 +74,11 @@ def invite_members(
         metering_point=metering_point,
         power_kw=power_kw,
     )
-    return [
-        _issue(host, state, name, msgspec.structs.replace(terms, buses=buses))
-        for name, buses in buses_by_name.items()
-    ]
+    with lock_issued(folder):
+        return [
+            _issue(host, state, name, msgspec.structs.replace(terms, buses=buses))
+            for name, buses in buses_by_name.items()
+        ]
 
 
 def invite_to_restore(folder: Path, name: str, expires_s: float) -> MemberInvitation:
@@ -88,7 +90,8 @@ def invite_to_restore(folder: Path, name: str, expires_s: float) -> MemberInvita
     terms = IssuedInvitation(
         buses=join.buses, verify_key="", expires_s=expires_s, status_port=0, is_restore=True
     )
-    return _issue(host, state, join.node.removesuffix("-site"), terms)
+    with lock_issued(folder):
+        return _issue(host, state, join.node.removesuffix("-site"), terms)
 
 
 def vacant_buses(state: LogState) -> list[str]:
@@ -144,7 +147,7 @@ def admit_invited(host: Host, name: str, request_data: bytes | None, now_s: floa
         if issued.is_restore
         else _join(state, entry, issued.metering_point, issued.power_kw)
     )
-    if not _is_admitted(state, change):
+    if issued.used_by not in ("", entry.verify_key) or not _is_admitted(state, change):
         _check_unused(name, issued, now_s)
         _propose(host, state, change)
     save_issued(host.folder, name, msgspec.structs.replace(issued, used_by=entry.verify_key))

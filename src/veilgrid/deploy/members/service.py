@@ -13,7 +13,7 @@ from veilgrid.deploy.log.records import Remove
 from veilgrid.deploy.members.edited_rules import list_members, propose_installed
 from veilgrid.deploy.members.edits import edit_warning, edited_items, is_unchanged
 from veilgrid.deploy.members.host import Host
-from veilgrid.deploy.members.invitations import load_issued
+from veilgrid.deploy.members.invitations import load_issued, lock_issued
 from veilgrid.deploy.members.membership import admit_invited
 from veilgrid.deploy.members.port import REQUEST_DOMAIN, Request, Response, Signed, serve_port, sign
 from veilgrid.deploy.settings import Settings, read_settings
@@ -77,7 +77,7 @@ class JoiningDesk:
 
     def __init__(self, settings: Settings) -> None:
         self._host = Host(settings.deployment_path.parent, (settings,))
-        self._signer, self._lock = settings.signer(), threading.Lock()
+        self._signer = settings.signer()
 
     def respond(self, data: bytes) -> bytes:
         """Return the signed response to an encoded request."""
@@ -109,7 +109,7 @@ class JoiningDesk:
             if member and not member.end_day:
                 self._host.propose(Remove(request.name))
             return b""
-        with self._lock:  # An invitation must not admit two requests that arrive together.
+        with lock_issued(self._host.folder):
             issued = load_issued(self._host.folder, request.name)
             problem = "has an invitation that is unknown or has been replaced"
             check_signature(issued.verify_key if issued else "", problem)
