@@ -642,10 +642,20 @@ def test_an_empty_export_is_not_guessed_from_a_consumption_that_may_be_the_impor
     assert any("anna export: has no reading" in warning for warning in warnings)
 
 
-@pytest.mark.parametrize("kwh", [ANNA, DRAWN])
-def test_a_column_without_a_direction_beside_generation_and_export_gives_the_import(kwh):
-    text = table(anna=kwh, anna_export=FED_IN, anna_generation=SUN, ben=BEN)
-    assert_energy(read(text).meters["anna"], DRAWN, FED_IN)
+def test_a_column_without_a_direction_beside_generation_and_export_is_rejected():
+    text = table(anna=DRAWN, anna_export=FED_IN, anna_generation=SUN, ben=BEN)
+    with pytest.raises(InputError, match="may be the import or the total consumption"):
+        read(text)
+    assert_energy(
+        read(text, settings='columns = { anna = "import" }').meters["anna"], DRAWN, FED_IN
+    )
+    assert_energy(read(text, direction="import").meters["anna"], DRAWN, FED_IN)
+
+
+def test_a_day_with_more_export_than_generation_is_not_added_to_the_import():
+    lost = np.where(HOURS.day == 3, 0.0, SUN)
+    with pytest.raises(InputError, match="is less than anna export in the sum of 2026-06-03"):
+        read(table(anna_consumption=ANNA, anna_export=FED_IN, anna_generation=lost, ben=BEN))
 
 
 def test_a_change_of_sign_is_rejected_only_if_the_generation_is_subtracted():
@@ -655,11 +665,23 @@ def test_a_change_of_sign_is_rejected_only_if_the_generation_is_subtracted():
         read(table(anna_consumption=ANNA, **columns))
 
 
-def test_a_balance_beside_its_export_does_not_count_the_feed_in_twice():
-    text = table(anna_net=(ANNA - SUN).round(3), anna_export=FED_IN, ben=BEN)
-    with pytest.raises(InputError, match="the same feed-in as that of anna export"):
-        read(text)
-    assert len(read(text, settings='columns = { "anna net" = "net" }').meters) == 3
+@pytest.mark.parametrize("options", [{}, {"names": ("anna", "ben")}, {"direction": "export"}])
+@pytest.mark.parametrize("header", ["anna import", "anna export", "anna generation"])
+def test_a_balance_beside_another_column_of_its_meter_does_not_count_twice(header, options):
+    text = table(anna_net=(ANNA - SUN).round(3), **{header: FED_IN}, ben=BEN)
+    with pytest.raises(InputError, match="may belong to") as caught:
+        read(text, **options)
+    setting = re.search(r"columns = \{.*\}", str(caught.value))[0]
+    assert len(read(text, settings=setting, **options).meters) == 3
+
+
+def test_a_stated_export_stays_with_its_own_import():
+    files = {
+        "a_kwh.csv": table(Huber_import=CAFE, dirk=CAFE + 1, eva=BEN + 1),
+        "b_kwh.csv": table(Maria_Huber_import=DRAWN, Maria_Huber=FED_IN, ben=BEN, cafe=2 * CAFE),
+    }
+    meters = read(files, settings='columns = { "Maria Huber" = "export" }').meters
+    assert_energy(meters["Maria Huber"], DRAWN, FED_IN)
 
 
 def test_meters_with_similar_names_in_two_tables_stay_apart_if_that_is_stated():

@@ -216,8 +216,15 @@ class Assembler:
                 self._reject_direction(generation, problem)
                 return {"export": generation}
             return {"net": self._net_demand(load, generation)}
-        if generation and fed_in and not drawn and (total := load or (None if is_net else plain)):
-            drawn = self._generation.drawn(total, generation, fed_in)
+        if load and generation and fed_in and not drawn:
+            drawn = self._generation.drawn(load, generation, fed_in)
+        elif plain and generation and not (is_net or self.options.direction):
+            self.diagnostics.add_error(
+                plain.location(),
+                "may be the import or the total consumption",
+                f"if it is the import, {_direction_setting(plain, 'import')}; if it is the total, "
+                "add consumption to its header",
+            )
         if drawn is None and (drawn := load or plain):
             self._check_not_solar(drawn, is_alone=not fed_in)
         if drawn and not fed_in and (drawn is plain or (drawn.kwh < 0).any()):

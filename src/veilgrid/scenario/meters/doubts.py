@@ -37,7 +37,9 @@ def check_names(
     open_files = set[str]()
     for file, own in by_file.items():
         names = {channel.label.name for channel in own}
-        if _rejects_generation(own, options, diagnostics):
+        if _rejects_generation(own, options, diagnostics) or _rejects_balance(
+            own, known, diagnostics
+        ):
             continue
         if not own[0].is_table or own[0].settings.name or known & {*map(fold_name, names)}:
             checked += own
@@ -83,16 +85,41 @@ def _rejects_generation(
         if not name or "generation" not in roles or roles & {"import", "export"}:
             continue
         is_alone = roles == {"generation"}
-        if is_alone and options.direction == "export":
-            continue
         for other in columns:
             is_own_meter = fold_name(other.label.name) in known or (
                 not is_alone and other.column in other.settings.columns
             )
-            if other.label.role not in ("", "net") or is_own_meter:
+            is_decided = is_alone and options.direction == "export" and not (other.kwh < 0).any()
+            if other.label.role not in ("", "net") or is_own_meter or is_decided:
                 continue
             if _extends(other.label.name, name):
                 _reject_plant(own, other, diagnostics, is_alone=is_alone)
+    return len(diagnostics.errors) > error_count
+
+
+def _rejects_balance(columns: Sequence[Channel], known: set[str], diagnostics: Diagnostics) -> bool:
+    """Reject ``anna net`` beside ``anna import`` or ``anna export``, which it may repeat."""
+    if not columns[0].is_table or columns[0].settings.name:
+        return False
+    owners = {
+        c.label.name
+        for c in columns
+        if c.label.role in ("import", "consumption", "export")
+        and c.column not in c.settings.columns
+    }
+    error_count = len(diagnostics.errors)
+    for channel in columns:
+        name = channel.label.name
+        if channel.label.role or fold_name(name) in known or not (channel.kwh < 0).any():
+            continue
+        for owner in sorted(owner for owner in owners if owner and _extends(name, owner)):
+            setting = advise(channel.file, f'columns = {{ "{channel.column}" = "net" }}')
+            diagnostics.add_error(
+                f"{channel.file} column {channel.column}",
+                f"has negative values, and may belong to the meter {owner}",
+                f"if it is its feed-in, call it {owner} export; if it is its balance, remove the "
+                f"other columns of {owner} and call it {owner}; if it is another meter, {setting}",
+            )
     return len(diagnostics.errors) > error_count
 
 
@@ -149,6 +176,11 @@ def _with_owner(channel: Channel, siblings: Sequence[Channel], diagnostics: Diag
     for other in siblings:
         if not (other.label.role and _extends(label.name, other.label.name)):
             continue
+        if other.file != channel.file and any(
+            c.label.name == label.name and c.label.role in ("import", "consumption")
+            for c in siblings
+        ):
+            continue
         stated, is_elsewhere = (
             channel.settings.columns.get(channel.column),
             other.file != channel.file,
@@ -161,17 +193,6 @@ def _with_owner(channel: Channel, siblings: Sequence[Channel], diagnostics: Diag
             return replace(channel, label=replace(label, name=other.label.name))
         if not label.role and not (channel.kwh < 0).any():
             _reject(channel, [other, channel], diagnostics)
-        elif (
-            not label.role
-            and other.label.role == "export"
-            and other.column not in other.settings.columns
-        ):
-            setting = advise(channel.file, f'columns = {{ "{channel.column}" = "net" }}')
-            diagnostics.add_error(
-                f"{channel.file} column {channel.column}",
-                f"has negative values, which may be the same feed-in as that of {other.column}",
-                f"if so, remove one of the two; if it is another meter, {setting}",
-            )
     return channel
 
 

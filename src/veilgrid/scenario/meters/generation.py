@@ -52,6 +52,7 @@ class GenerationRules:
             self._check_sign(generated)
         if is_import:
             return load
+        self._check_export(generated, fed_in, load)
         for series in (generated, fed_in):
             self._warn_of_gaps(series, load)
         balance = _difference(load, _difference(generated, fed_in))
@@ -59,12 +60,7 @@ class GenerationRules:
 
     def _check_sign(self, generated: Series) -> None:
         """Reject a day with more negative generation than an inverter's standby consumption."""
-        kwh = np.nan_to_num(generated.kwh)
-        best_kwh = np.bincount(self.days, kwh.clip(min=0)).max()
-        drawn_kwh = -np.bincount(self.days, kwh.clip(max=0))
-        is_reversed = drawn_kwh > max(STANDBY_KWH, _STANDBY_SHARE * best_kwh)
-        if is_reversed.any() and generated.channel.settings.outliers != "keep":
-            interval = int(np.argmin(kwh * (self.days == is_reversed.argmax())))
+        if (interval := self._find_excess(-generated.kwh.clip(max=0), generated)) is not None:
             problem = (
                 f"has another sign at {self.horizon.local_time(interval):%Y-%m-%d %H:%M} than "
                 "most of the generation"
@@ -72,6 +68,30 @@ class GenerationRules:
             advice = "give it the same sign in all rows and files; if the plant drew that energy, "
             advice += advise(generated.channel.file, 'outliers = "keep"')
             self.diagnostics.add_error(generated.location(interval), problem, advice)
+
+    def _check_export(self, generated: Series, fed_in: Series, load: Series) -> None:
+        """Reject a day with more export than generation, which would be added to the import."""
+        if (interval := self._find_excess(fed_in.kwh - generated.kwh, generated)) is not None:
+            day, file = self.horizon.local_time(interval), generated.channel.file
+            problem = f"is less than {fed_in.channel.column} in the sum of {day:%Y-%m-%d}"
+            as_import = advise(
+                load.channel.file, f'columns = {{ "{load.channel.column}" = "import" }}'
+            )
+            keep = advise(file, 'outliers = "keep"')
+            advice = (
+                'leave lost readings empty, without missing = "zero"; if the consumption is the '
+                f"import, {as_import}; if a battery fed in that energy, {keep}"
+            )
+            self.diagnostics.add_error(generated.location(interval), problem, advice)
+
+    def _find_excess(self, excess_kwh: Floats, generated: Series) -> int | None:
+        """Return the worst interval of the first day whose sum is beyond standby consumption."""
+        kwh = np.nan_to_num(excess_kwh)
+        best_kwh = np.bincount(self.days, np.nan_to_num(generated.kwh).clip(min=0)).max()
+        is_beyond = np.bincount(self.days, kwh) > max(STANDBY_KWH, _STANDBY_SHARE * best_kwh)
+        if not is_beyond.any() or generated.channel.settings.outliers == "keep":
+            return None
+        return int(np.argmax(kwh * (self.days == is_beyond.argmax())))
 
     def _warn_of_gaps(self, series: Series, load: Series) -> None:
         """Report lost consumption. An empty cell may mean a sleeping inverter or a lost reading."""
