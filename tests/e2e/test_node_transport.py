@@ -512,6 +512,30 @@ def test_a_link_outlasts_the_late_hello_of_a_process_that_has_ended(
     real(main())
 
 
+def test_a_late_hello_loses_no_frame_of_a_link_that_is_used_in_one_direction(
+    tmp_path: Path,
+) -> None:
+    async def main() -> None:
+        first, other = Node(A, tmp_path, limits=LinkLimits(**FAST)), Node(B, tmp_path)
+        port = other.listen()
+        other.endpoint.update_peers([peer(A)])
+        async with nodes(first, other):
+            first.endpoint.update_peers([peer(B, port)])
+            for number in range(3):
+                other.say(A, number)
+            await until(lambda: len(first.numbers) == 3)
+            await other.endpoint.wait_drained(5)
+            with await dial_as_a(port) as sock:
+                sock.send(hello_frame(b"o" * 16))
+                await until(lambda: other.endpoint._links[A].peer_instance_id == b"o" * 16)
+                for number in range(3, 8):
+                    other.say(A, number)
+                await until(lambda: 7 in first.numbers)
+            assert first.numbers == list(range(8))
+
+    real(main())
+
+
 def test_a_peer_holds_no_more_than_two_connections_without_a_hello(tmp_path: Path) -> None:
     async def main() -> None:
         other = Node(B, tmp_path)

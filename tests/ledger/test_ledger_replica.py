@@ -455,7 +455,9 @@ def test_starting_twice_changes_nothing() -> None:
     assert replica.window == before
 
 
-def certified_history(replica_sets: list[list[str]], state: Any, end: int) -> SnapshotStored:
+def certified_history(
+    replica_sets: list[list[str]], state: Any, end: int, spacing: int = 32
+) -> SnapshotStored:
     """Return a snapshot at ``end``, after changes that three outgoing replicas have certified."""
     service, steps, signers = Service(Register(), GENESIS, 8, 16), [], ["r0", "r1", "r2"]
     service.state = state
@@ -470,9 +472,9 @@ def certified_history(replica_sets: list[list[str]], state: Any, end: int) -> Sn
 
     for number, names in enumerate(replica_sets, 1):
         service.configuration = Configuration(number, members(names), ())
-        steps.append((certify(32 * number), service.configuration))
+        steps.append((certify(spacing * number), service.configuration))
         signers = names[:3]
-    lineage = Lineage(tuple(steps), certify(end))
+    lineage = Lineage(tuple(steps), steps[-1][0] if end == service.sequence else certify(end))
     return SnapshotStored(lineage, service.snapshot(service.current_version()))
 
 
@@ -506,7 +508,8 @@ def test_replaced_replicas_cannot_lead_a_replica_into_another_history() -> None:
     replica = Replica("r3", GENESIS, SIGNERS["r3"], Register(), [own], FAST, cheap_verify)
     forged = certified_history([["r0", "r1", "r2", "r3"]] * 4, (666, 1), 136)
     real = certified_history(sets, (2, 2), 112)
-    for stored, state in ((forged, (1, 1)), (real, (2, 2))):
+    restarted = certified_history(sets, (666, 1), 192, spacing=64)
+    for stored, state in ((forged, (1, 1)), (restarted, (1, 1)), (real, (2, 2))):
         replica.handle(Received("r4", stored.lineage))
         offer_snapshot(replica, stored)
         assert tuple(replica.service.state) == state

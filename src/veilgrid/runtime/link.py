@@ -1,8 +1,8 @@
 """Links and their TLS connections, the internals of the transport [runtime 4].
 
 A :class:`Link` is an endpoint's session with one peer and outlives individual connections. A
-:class:`Connection` is one authenticated TLS connection. Each process chooses a random *instance id*
-when it starts, by which its peers notice a restart.
+:class:`Connection` is one authenticated TLS connection. Each link has a random *instance id*, by
+which the peer notices that this process has restarted or has given up a broken session.
 
 The *hello* is the first frame on a connection. It names the sender's *run*, that is one execution
 of a protocol, such as the planning of one day.
@@ -199,6 +199,8 @@ class Link:
             The hello contradicts the session.
         """
         if hello.instance_id != self.peer_instance_id:
+            if hello.peer_instance_id == self.instance_id and hello.delivered:
+                self._reject("the peer continues a session that has ended")
             self._begin_session(hello.instance_id)
         elif hello.peer_instance_id != self.instance_id and self._first > 1:
             self._reject("the peer's hello is older than its own acknowledgements")
@@ -352,7 +354,7 @@ class Connection:
         self._is_writing = False
         self._pauses: set[str] = set()
         self.is_closed = False
-        self.is_attached = False
+        self.is_attached = self.was_paused = False
         self._bytes_read = 0
         self._frames_read = 0
         self._loop.add_reader(self._descriptor, self.read)
@@ -453,6 +455,7 @@ class Connection:
             if not self._pauses:
                 self._loop.remove_reader(self._descriptor)
             self._pauses.add(reason)
+            self.was_paused = True
 
     def resume(self, reason: str) -> None:
         """Resume reading, unless it is also paused for another reason."""

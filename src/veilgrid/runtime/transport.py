@@ -2,8 +2,8 @@
 
 An :class:`Endpoint` holds one :class:`Link` for each peer. A link outlives its connections: frames
 are numbered, kept until the peer has acknowledged them and sent again after a reconnect, so that
-within one session (until either process restarts) each frame is delivered exactly once and in
-order. The process with the smaller NodeId dials, unless the other one has no address. The
+within one session (until either side takes a new instance id) each frame is delivered exactly once
+and in order. The process with the smaller NodeId dials, unless the other one has no address. The
 *directory* is the list of expected peers with their signing keys, and nobody else is admitted.
 
 Sockets are driven directly from the event loop's readiness callbacks: asyncio's own TLS transport
@@ -463,6 +463,8 @@ class Endpoint:
         node = connection.node
         link = self._links[node]
         ahead_s = hello.clock_s - self.clock() if hello.clock_s else 0.0
+        if connection.was_paused:  # The hello has waited, so it does not show the peer's clock.
+            ahead_s = link.clock_ahead_s
         if (problem := self._describe_run_mismatch(node, hello.run)) is not None:
             if abs(ahead_s) >= CLOCK_DIFFERENCE_S:  # This may be why it is in another run.
                 direction = "ahead" if ahead_s > 0 else "behind"

@@ -470,6 +470,27 @@ def forgeries(community: LogWorld, signers: list[str]) -> tuple[Extension, Exten
     return Extension(None, (record,)), Extension(SnapshotStored(lineage, service.snapshot(version)))
 
 
+def test_a_follower_takes_no_second_start_of_its_configuration_from_earlier_parties() -> None:
+    community = LogWorld.founded(4, spare=["party-5"], notice_days=1)
+    earlier, newcomer = community.state().parties()[:3], entry("party-5", "party", port=7009)
+    community.approve(charter_change(community.state(), adding=[newcomer]))
+    new_host(community, newcomer)
+    community.skip_days(1)
+    community.run(120)
+    wal = folder.open_wal(community.settings["ben"])
+    follower, signing = Follower(wal.genesis, wal.records), SigningContext(wal.genesis.digest())
+    assert follower.service.configuration.number == 1
+    service = copy.copy(follower.service)
+    service.sequence += 1000
+    summary = service.summary(version := service.current_version())
+    votes = (
+        ReplicaSignature(n, signing.sign(signer_of(n), "checkpoint", summary)) for n in earlier
+    )
+    start = QuorumCertificate(summary, tuple(votes))
+    lineage = Lineage(((start, service.configuration),), start)
+    assert follower.extend(Extension(SnapshotStored(lineage, service.snapshot(version)))) == []
+
+
 @pytest.mark.parametrize("party_count", [3, 4])
 def test_a_follower_accepts_only_certified_extensions(party_count: int) -> None:
     community = LogWorld.founded(party_count)

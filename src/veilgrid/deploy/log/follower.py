@@ -15,6 +15,7 @@ from veilgrid.ledger.pbft.messages import (
     SigningContext,
     batch_digest,
     keys_of,
+    verify_certificate,
     verify_lineage,
 )
 from veilgrid.ledger.pbft.service import StateVersion
@@ -107,9 +108,15 @@ class Follower:
         if configuration is None:
             return False
         own, sequence = self.service.configuration, lineage.stable.summary.sequence
+        # The parties of the configuration before certify only the checkpoint at which it began.
+        is_by_own_parties = verify_certificate(self._signing, configuration, lineage.stable)
         if sequence <= self.service.sequence:
             version = self._versions.get(sequence)
-            return version is not None and version.metadata.configuration == configuration
+            if version is None or version.metadata.configuration != configuration:
+                return False
+            return is_by_own_parties or self.service.summary(version) == lineage.stable.summary
+        if configuration == own:
+            return is_by_own_parties
         return own in (self._genesis, *(step[1] for step in lineage.reconfigurations))
 
     def _install(self, stored: SnapshotStored) -> SnapshotStored | None:

@@ -19,6 +19,7 @@ from veilgrid.ledger.pbft.messages import (
     SnapshotInstalled,
     StatePart,
     Status,
+    verify_certificate,
     verify_lineage,
 )
 from veilgrid.ledger.pbft.wal_records import SnapshotStored
@@ -106,7 +107,12 @@ class StateTransfer(ViewChangeProtocol):
         configurations = (self.genesis, *(step[1] for step in lineage.reconfigurations))
         if self.configuration not in configurations:
             return []
-        if verify_lineage(self._signing, self.genesis, lineage) is None:
+        if (last := verify_lineage(self._signing, self.genesis, lineage)) is None:
+            return []
+        # They could also certify the start of this configuration again, later and with any state.
+        if last == self.configuration and not verify_certificate(
+            self._signing, last, lineage.stable
+        ):
             return []
         if sequence <= self.service.sequence:
             return self._apply_certificate(lineage.stable)
