@@ -644,8 +644,9 @@ def test_an_empty_export_is_not_guessed_from_a_consumption_that_may_be_the_impor
 
 def test_a_column_without_a_direction_beside_generation_and_export_is_rejected():
     text = table(anna=DRAWN, anna_export=FED_IN, anna_generation=SUN, ben=BEN)
-    with pytest.raises(InputError, match="may be the import or the total consumption"):
-        read(text)
+    for direction in ("", "export"):
+        with pytest.raises(InputError, match="may be the import or the total consumption"):
+            read(text, direction=direction)
     assert_energy(
         read(text, settings='columns = { anna = "import" }').meters["anna"], DRAWN, FED_IN
     )
@@ -654,7 +655,7 @@ def test_a_column_without_a_direction_beside_generation_and_export_is_rejected()
 
 def test_a_day_with_more_export_than_generation_is_not_added_to_the_import():
     lost = np.where(HOURS.day == 3, 0.0, SUN)
-    with pytest.raises(InputError, match="is less than anna export in the sum of 2026-06-03"):
+    with pytest.raises(InputError, match="less generation than its meter has export on 2026-06-03"):
         read(table(anna_consumption=ANNA, anna_export=FED_IN, anna_generation=lost, ben=BEN))
 
 
@@ -673,6 +674,16 @@ def test_a_balance_beside_another_column_of_its_meter_does_not_count_twice(heade
         read(text, **options)
     setting = re.search(r"columns = \{.*\}", str(caught.value))[0]
     assert len(read(text, settings=setting, **options).meters) == 3
+
+
+def test_a_balance_is_rejected_beside_a_stated_import_and_in_another_table():
+    balance, others = (ANNA - SUN).round(3), {"ben": BEN, "cafe": CAFE}
+    stated = table(anna_Bezug=DRAWN, anna_Saldo=balance, **others)
+    with pytest.raises(InputError, match="may belong to the meter anna"):
+        read(stated, settings='columns = { "anna Bezug" = "import" }')
+    first = table(anna_export=FED_IN, dirk=CAFE + 1, eva=BEN + 1)
+    with pytest.raises(InputError, match="may belong to the meter anna"):
+        read({"a_kwh.csv": first, "b_kwh.csv": table(anna_net=balance, **others)})
 
 
 def test_a_stated_export_stays_with_its_own_import():

@@ -12,7 +12,7 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.meters import faults
 from veilgrid.scenario.meters.channels import UNIT_ADVICE, Channel
-from veilgrid.scenario.meters.generation import STANDBY_KWH, GenerationRules
+from veilgrid.scenario.meters.generation import STANDBY_KWH, GenerationRules, advise_import
 from veilgrid.scenario.meters.model import Meter, MeterOptions, Quality
 from veilgrid.scenario.meters.naming import name_of_file
 from veilgrid.scenario.meters.resampling import Series, combine
@@ -218,12 +218,12 @@ class Assembler:
             return {"net": self._net_demand(load, generation)}
         if load and generation and fed_in and not drawn:
             drawn = self._generation.drawn(load, generation, fed_in)
-        elif plain and generation and not (is_net or self.options.direction):
+        elif plain and generation and not (is_net or self.options.direction == "import"):
             self.diagnostics.add_error(
                 plain.location(),
                 "may be the import or the total consumption",
-                f"if it is the import, {_direction_setting(plain, 'import')}; if it is the total, "
-                "add consumption to its header",
+                f"if it is the import, {advise_import(plain, generation)}; if it is the total, "
+                "call it consumption; if it is the balance, remove the export",
             )
         if drawn is None and (drawn := load or plain):
             self._check_not_solar(drawn, is_alone=not fed_in)

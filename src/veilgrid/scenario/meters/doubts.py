@@ -58,8 +58,8 @@ def check_names(
             open_files.add(file)
     # The columns of one meter may be in several tables.
     named = [c for c in checked if c.is_table and c.label.name and not c.settings.name]
-    if named:
-        _rejects_generation(named, options, diagnostics)
+    if named and not _rejects_generation(named, options, diagnostics):
+        _rejects_balance(named, known, diagnostics)
     feeding = {c.label.name for c in named if c.label.role in ("export", "generation")}
     drawing = [
         c
@@ -101,11 +101,12 @@ def _rejects_balance(columns: Sequence[Channel], known: set[str], diagnostics: D
     """Reject ``anna net`` beside ``anna import`` or ``anna export``, which it may repeat."""
     if not columns[0].is_table or columns[0].settings.name:
         return False
+    # A column that the settings call export is a plant that they have declared a meter of its own.
     owners = {
         c.label.name
         for c in columns
         if c.label.role in ("import", "consumption", "export")
-        and c.column not in c.settings.columns
+        and c.settings.columns.get(c.column) != "export"
     }
     error_count = len(diagnostics.errors)
     for channel in columns:

@@ -73,14 +73,11 @@ class GenerationRules:
         """Reject a day with more export than generation, which would be added to the import."""
         if (interval := self._find_excess(fed_in.kwh - generated.kwh, generated)) is not None:
             day, file = self.horizon.local_time(interval), generated.channel.file
-            problem = f"is less than {fed_in.channel.column} in the sum of {day:%Y-%m-%d}"
-            as_import = advise(
-                load.channel.file, f'columns = {{ "{load.channel.column}" = "import" }}'
-            )
+            problem = f"has less generation than its meter has export on {day:%Y-%m-%d}"
             keep = advise(file, 'outliers = "keep"')
             advice = (
                 'leave lost readings empty, without missing = "zero"; if the consumption is the '
-                f"import, {as_import}; if a battery fed in that energy, {keep}"
+                f"import, {advise_import(load, generated)}; if a battery fed in that energy, {keep}"
             )
             self.diagnostics.add_error(generated.location(interval), problem, advice)
 
@@ -103,6 +100,14 @@ class GenerationRules:
             setting = advise(series.channel.file, 'missing = "zero"')
             advice = f"if empty cells mean 0, {setting}; remove a column that is not measured"
             self.diagnostics.add_warning(series.location(int(is_gap.argmax())), problem, advice)
+
+
+def advise_import(series: Series, generation: Series) -> str:
+    """Return the remedy that makes a series the import; in long form, it shares its column."""
+    own, other = series.channel, generation.channel
+    if (own.file, own.column) == (other.file, other.column):
+        return "write import as the direction of its rows"
+    return advise(own.file, f'columns = {{ "{own.column}" = "import" }}')
 
 
 def _positive(generation: Series) -> Series:
