@@ -179,7 +179,12 @@ def test_a_new_invitation_withdraws_the_key_that_has_used_the_earlier_one(
     dso, expires_s = community.dso, time.time() + 600
     invite_to_restore(dso, "anna", expires_s)
     foreign = make_request(community.home / "thief", "anna", (), ("home-1",), "127.0.0.1", 0)
-    admit_invited(Host.open(dso), "anna", foreign.read_bytes(), time.time())
+    with (
+        patch("veilgrid.deploy.members.host.sleep", side_effect=SystemExit),
+        pytest.raises(SystemExit),
+    ):
+        admit_invited(Host.open(dso), "anna", foreign.read_bytes(), time.time())
+    community.world.run(3)
     assert len(community.state("dso").proposals) == 1
     public = (community.home / "anna" / "anna.request").read_bytes()
     with pytest.raises(InputError, match="has been used"):

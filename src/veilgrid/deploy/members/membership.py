@@ -35,7 +35,7 @@ from veilgrid.deploy.members.invitations import (
 )
 from veilgrid.deploy.members.network import public_scenario
 from veilgrid.deploy.settings import ProcessEntry
-from veilgrid.errors import Finding, InputError, Unreachable
+from veilgrid.errors import Finding, InputError, Unreachable, VeilgridError
 from veilgrid.pki import check_name, is_valid_name, write_private, write_public
 from veilgrid.runtime.audit_log import fresh_signer
 
@@ -149,8 +149,14 @@ def admit_invited(host: Host, name: str, request_data: bytes | None, now_s: floa
     )
     if issued.used_by not in ("", entry.verify_key) or not _is_admitted(state, change):
         _check_unused(name, issued, now_s)
-        _propose(host, state, change)
+    # This comes first, because the process may stop while it waits for the log.
     save_issued(host.folder, name, msgspec.structs.replace(issued, used_by=entry.verify_key))
+    try:
+        if not _is_admitted(state, change):
+            _propose(host, state, change)
+    except VeilgridError:
+        save_issued(host.folder, name, issued)
+        raise
     return make_admission(host, change, issued.status_port)
 
 
