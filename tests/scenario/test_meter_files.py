@@ -682,8 +682,14 @@ def test_a_balance_is_rejected_beside_a_stated_import_and_in_another_table():
     with pytest.raises(InputError, match="may belong to the meter anna"):
         read(stated, settings='columns = { "anna Bezug" = "import" }')
     first = table(anna_export=FED_IN, dirk=CAFE + 1, eva=BEN + 1)
-    with pytest.raises(InputError, match="may belong to the meter anna"):
-        read({"a_kwh.csv": first, "b_kwh.csv": table(anna_net=balance, **others)})
+    second, own = table(anna_net=balance, **others), table(**{"import": DRAWN, "export": FED_IN})
+    for file, settings in (
+        ({"a_kwh.csv": first}, ""),
+        ({"a_kwh.csv": first}, 'columns = { "anna export" = "export" }'),
+        ({"anna_kwh.csv": own}, ""),
+    ):
+        with pytest.raises(InputError, match="may belong to the meter anna"):
+            read(file | {"b_kwh.csv": second}, settings=settings)
 
 
 def test_a_stated_export_stays_with_its_own_import():

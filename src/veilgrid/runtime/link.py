@@ -199,7 +199,8 @@ class Link:
             The hello contradicts the session.
         """
         if hello.instance_id != self.peer_instance_id:
-            if hello.peer_instance_id == self.instance_id:
+            is_first = self.peer_instance_id == _UNKNOWN_INSTANCE and not hello.delivered
+            if hello.peer_instance_id == self.instance_id and not is_first:
                 self._reject("the peer continues a session that has ended")
             self._begin_session(hello.instance_id)
         elif hello.peer_instance_id != self.instance_id and self._first > 1:

@@ -222,7 +222,7 @@ class Assembler:
             self.diagnostics.add_error(
                 plain.location(),
                 "may be the import or the total consumption",
-                f"if it is the import, {advise_import(plain, generation)}; if it is the total, "
+                f"if it is the import, {advise_import(plain)}; if it is the total, "
                 "call it consumption; if it is the balance, remove the export",
             )
         if drawn is None and (drawn := load or plain):

@@ -9,6 +9,7 @@ import numpy as np
 
 from veilgrid.scenario.downloads.time_columns import split_words
 from veilgrid.scenario.meters.channels import Channel
+from veilgrid.scenario.meters.labels import role_of
 from veilgrid.scenario.meters.model import Meter, MeterOptions
 from veilgrid.scenario.meters.naming import name_of_file, role_of_file, twins_of
 from veilgrid.scenario.meters.settings import advise
@@ -59,7 +60,12 @@ def check_names(
     # The columns of one meter may be in several tables.
     named = [c for c in checked if c.is_table and c.label.name and not c.settings.name]
     if named and not _rejects_generation(named, options, diagnostics):
-        _rejects_balance(named, known, diagnostics)
+        by_file_name = [
+            replace(c, label=replace(c.label, name=c.settings.name or name_of_file(c.file)))
+            for c in checked
+            if c.label.role and (c.settings.name or not (c.is_table and c.label.name))
+        ]
+        _rejects_balance([*named, *by_file_name], known, diagnostics)
     feeding = {c.label.name for c in named if c.label.role in ("export", "generation")}
     drawing = [
         c
@@ -101,12 +107,12 @@ def _rejects_balance(columns: Sequence[Channel], known: set[str], diagnostics: D
     """Reject ``anna net`` beside ``anna import`` or ``anna export``, which it may repeat."""
     if not columns[0].is_table or columns[0].settings.name:
         return False
-    # A column that the settings call export is a plant that they have declared a meter of its own.
+    # A column that only the settings call export is a plant that they declare a meter of its own.
     owners = {
         c.label.name
         for c in columns
         if c.label.role in ("import", "consumption", "export")
-        and c.settings.columns.get(c.column) != "export"
+        and (c.settings.columns.get(c.column) != "export" or role_of(c.column) == "export")
     }
     error_count = len(diagnostics.errors)
     for channel in columns:

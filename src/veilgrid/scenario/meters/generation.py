@@ -77,7 +77,7 @@ class GenerationRules:
             keep = advise(file, 'outliers = "keep"')
             advice = (
                 'leave lost readings empty, without missing = "zero"; if the consumption is the '
-                f"import, {advise_import(load, generated)}; if a battery fed in that energy, {keep}"
+                f"import, {advise_import(load)}; if a battery fed in that energy, {keep}"
             )
             self.diagnostics.add_error(generated.location(interval), problem, advice)
 
@@ -102,12 +102,10 @@ class GenerationRules:
             self.diagnostics.add_warning(series.location(int(is_gap.argmax())), problem, advice)
 
 
-def advise_import(series: Series, generation: Series) -> str:
-    """Return the remedy that makes a series the import; in long form, it shares its column."""
-    own, other = series.channel, generation.channel
-    if (own.file, own.column) == (other.file, other.column):
-        return "write import as the direction of its rows"
-    return advise(own.file, f'columns = {{ "{own.column}" = "import" }}')
+def advise_import(series: Series) -> str:
+    """Return the remedy that makes a series the import."""
+    setting = advise(series.channel.file, f'columns = {{ "{series.channel.column}" = "import" }}')
+    return f"{setting}, or in long form write import as the direction of its rows instead"
 
 
 def _positive(generation: Series) -> Series:
