@@ -687,6 +687,8 @@ def test_a_balance_is_rejected_beside_a_stated_import_and_in_another_table():
         ({"a_kwh.csv": first}, ""),
         ({"a_kwh.csv": first}, 'columns = { "anna export" = "export" }'),
         ({"anna_kwh.csv": own}, ""),
+        ({"anna_2026_kwh.csv": own}, ""),
+        ({"anna_Bezug_kwh.csv": table(value=DRAWN)}, ""),
     ):
         with pytest.raises(InputError, match="may belong to the meter anna"):
             read(file | {"b_kwh.csv": second}, settings=settings)

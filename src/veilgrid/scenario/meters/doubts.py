@@ -38,9 +38,7 @@ def check_names(
     open_files = set[str]()
     for file, own in by_file.items():
         names = {channel.label.name for channel in own}
-        if _rejects_generation(own, options, diagnostics) or _rejects_balance(
-            own, known, diagnostics
-        ):
+        if _rejects_generation(own, options, diagnostics):
             continue
         if not own[0].is_table or own[0].settings.name or known & {*map(fold_name, names)}:
             checked += own
@@ -59,13 +57,8 @@ def check_names(
             open_files.add(file)
     # The columns of one meter may be in several tables.
     named = [c for c in checked if c.is_table and c.label.name and not c.settings.name]
-    if named and not _rejects_generation(named, options, diagnostics):
-        by_file_name = [
-            replace(c, label=replace(c.label, name=c.settings.name or name_of_file(c.file)))
-            for c in checked
-            if c.label.role and (c.settings.name or not (c.is_table and c.label.name))
-        ]
-        _rejects_balance([*named, *by_file_name], known, diagnostics)
+    if named:
+        _rejects_generation(named, options, diagnostics)
     feeding = {c.label.name for c in named if c.label.role in ("export", "generation")}
     drawing = [
         c
@@ -100,33 +93,6 @@ def _rejects_generation(
                 continue
             if _extends(other.label.name, name):
                 _reject_plant(own, other, diagnostics, is_alone=is_alone)
-    return len(diagnostics.errors) > error_count
-
-
-def _rejects_balance(columns: Sequence[Channel], known: set[str], diagnostics: Diagnostics) -> bool:
-    """Reject ``anna net`` beside ``anna import`` or ``anna export``, which it may repeat."""
-    if not columns[0].is_table or columns[0].settings.name:
-        return False
-    # A column that only the settings call export is a plant that they declare a meter of its own.
-    owners = {
-        c.label.name
-        for c in columns
-        if c.label.role in ("import", "consumption", "export")
-        and (c.settings.columns.get(c.column) != "export" or role_of(c.column) == "export")
-    }
-    error_count = len(diagnostics.errors)
-    for channel in columns:
-        name = channel.label.name
-        if channel.label.role or fold_name(name) in known or not (channel.kwh < 0).any():
-            continue
-        for owner in sorted(owner for owner in owners if owner and _extends(name, owner)):
-            setting = advise(channel.file, f'columns = {{ "{channel.column}" = "net" }}')
-            diagnostics.add_error(
-                f"{channel.file} column {channel.column}",
-                f"has negative values, and may belong to the meter {owner}",
-                f"if it is its feed-in, call it {owner} export; if it is its balance, remove the "
-                f"other columns of {owner} and call it {owner}; if it is another meter, {setting}",
-            )
     return len(diagnostics.errors) > error_count
 
 
@@ -216,6 +182,34 @@ def _reject(channel: Channel, columns: Sequence[Channel], diagnostics: Diagnosti
         'are members of their own, write direction = "net" there'
     )
     diagnostics.add_error(f"{channel.file} column {channel.column}", problem, advice)
+
+
+def check_balances(
+    by_meter: Mapping[str, list[Channel]], options: MeterOptions, diagnostics: Diagnostics
+) -> None:
+    """Reject a column such as ``anna net`` beside the import or export of ``anna``."""
+    # A column that only the settings call export is a plant that they declare a meter of its own.
+    owners = {
+        name
+        for name, group in by_meter.items()
+        for c in group
+        if c.label.role in ("import", "consumption", "export")
+        and (c.settings.columns.get(c.column) != "export" or role_of(c.column) == "export")
+    }
+    known = {*map(fold_name, options.names)}
+    for name, group in by_meter.items():
+        unclear = [c for c in group if c.is_table and not c.label.role and c.label.name == name]
+        channel = next((c for c in unclear if (c.kwh < 0).any()), None)
+        if channel is None or fold_name(name) in known:
+            continue
+        for owner in sorted(owner for owner in owners if owner and _extends(name, owner)):
+            setting = advise(channel.file, f'columns = {{ "{channel.column}" = "net" }}')
+            diagnostics.add_error(
+                f"{channel.file} column {channel.column}",
+                f"has negative values, and may belong to the meter {owner}",
+                f"if it is its feed-in, call it {owner} export; if it is its balance, remove the "
+                f"other columns of {owner} and call it {owner}; if it is another meter, {setting}",
+            )
 
 
 def check_directions(

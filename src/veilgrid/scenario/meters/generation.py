@@ -105,7 +105,7 @@ class GenerationRules:
 def advise_import(series: Series) -> str:
     """Return the remedy that makes a series the import."""
     setting = advise(series.channel.file, f'columns = {{ "{series.channel.column}" = "import" }}')
-    return f"{setting}, or in long form write import as the direction of its rows instead"
+    return f"in long form, write import as the direction of its rows, and otherwise {setting}"
 
 
 def _positive(generation: Series) -> Series:

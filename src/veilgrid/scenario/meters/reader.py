@@ -16,7 +16,12 @@ from veilgrid.scenario.meters import period
 from veilgrid.scenario.meters.assembly import Assembler, find_main_meters, warn_of_unusual_size
 from veilgrid.scenario.meters.axis import Context
 from veilgrid.scenario.meters.channels import Channel, TableReader, unit_of_file
-from veilgrid.scenario.meters.doubts import check_directions, check_names, warn_of_copies
+from veilgrid.scenario.meters.doubts import (
+    check_balances,
+    check_directions,
+    check_names,
+    warn_of_copies,
+)
 from veilgrid.scenario.meters.files import MeterFiles, MeterSource
 from veilgrid.scenario.meters.labels import meter_unit
 from veilgrid.scenario.meters.model import DIRECTIONS, MeterData, MeterOptions
@@ -69,7 +74,8 @@ def read_meters(
     by_meter = group_by_meter(channels, options.other_files)
     if options.other_files:
         by_meter = check_directions(by_meter, options.other_files, own)
-        _raise_errors(own)
+    check_balances(by_meter, options, own)
+    _raise_errors(own)
     if horizon is None:
         zone = period.local_zone(context, source)
         horizon = period.infer_horizon(by_meter, (first_day, last_day), zone, source, context)
