@@ -183,3 +183,19 @@ def test_wrong_options_write_nothing(tmp_path, options, message):
     with pytest.raises(InputError, match=message):
         create(tmp_path, *options)
     assert not (tmp_path / "ours").exists()
+
+
+def test_a_doubt_about_directions_is_an_error_and_drops_no_member(tmp_path):
+    flows = {f"school {direction}": kwh for direction, kwh in SPLIT.items()}
+    text = table(**flows, school_gym=BEN - SUN, ben=BEN, cafe=CAFE)
+    with pytest.raises(InputError, match='"school gym" = "net"'):
+        history(tmp_path, load_p_kwh=text)
+    (tmp_path / "meters.toml").write_text('[[meter]]\ncolumns = { "school gym" = "net" }')
+    _, series, _ = history(tmp_path, load_p_kwh=text)
+    assert {"school", "school gym", "ben", "cafe"} <= series.keys()
+
+
+def test_generation_that_changes_its_sign_is_an_error_in_a_load_table(tmp_path):
+    generation = np.where(HOURS.day < 5, SUN, -SUN)
+    with pytest.raises(InputError, match="has another sign"):
+        history(tmp_path, load_p_kwh=table(consumption=ANNA, generation=generation))

@@ -20,7 +20,7 @@ from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.downloads.layout import FORECAST_FILE, LOAD_FILE
 from veilgrid.scenario.downloads.sources import SourceOptions
 from veilgrid.scenario.meters.labels import parse_label, split_unit
-from veilgrid.scenario.meters.model import Meter, MeterData, MeterOptions
+from veilgrid.scenario.meters.model import Meter, MeterData, MeterOptions, UnclearFlow
 from veilgrid.scenario.meters.reader import read_meters
 from veilgrid.scenario.meters.settings import SETTINGS_FILE
 from veilgrid.scenario.meters.shapes import Grid, read_grids, reject_unsupported
@@ -139,8 +139,13 @@ class _Converter:
             return None
         try:
             data = self._read(headers, diagnostics)
-        except InputError:
-            if grid.layout.signature and not headers and self.table == LOAD_FILE:
+        except InputError as error:
+            has_directions = any(isinstance(finding, UnclearFlow) for finding in error.findings)
+            if (
+                (grid.layout.signature or has_directions)
+                and not headers
+                and self.table == LOAD_FILE
+            ):
                 raise
             return None
         meters = list(data.meters.values())

@@ -13,7 +13,7 @@ from veilgrid.grid.network import Floats
 from veilgrid.scenario.meters import faults
 from veilgrid.scenario.meters.channels import UNIT_ADVICE, Channel
 from veilgrid.scenario.meters.generation import STANDBY_KWH, GenerationRules, advise_import
-from veilgrid.scenario.meters.model import Meter, MeterOptions, Quality
+from veilgrid.scenario.meters.model import Meter, MeterOptions, Quality, UnclearFlow
 from veilgrid.scenario.meters.naming import name_of_file
 from veilgrid.scenario.meters.resampling import Series, combine
 from veilgrid.scenario.meters.settings import FileSettings, advise
@@ -140,7 +140,7 @@ class Assembler:
             column = fed_in.channel.column
             problem = f"is negative like feed-in, but the empty cells of {column} count as 0"
             advice = f"if it is the feed-in, remove {column}; if nothing was fed in, write 0 there"
-            self.diagnostics.add_error(generation.location(), problem, advice)
+            self.diagnostics.errors.append(UnclearFlow(generation.location(), problem, advice))
 
     def _checked(self, series: Series, name: str) -> Series:
         """Reject impossible readings, drop glitches, and apply the rule for empty cells."""
@@ -219,11 +219,13 @@ class Assembler:
         if load and generation and fed_in and not drawn:
             drawn = self._generation.drawn(load, generation, fed_in)
         elif plain and generation and not (is_net or self.options.direction == "import"):
-            self.diagnostics.add_error(
-                plain.location(),
-                "may be the import or the total consumption",
-                f"if it is the import, {advise_import(plain)}; if it is the total, "
-                "call it consumption; if it is the balance, remove the export",
+            self.diagnostics.errors.append(
+                UnclearFlow(
+                    plain.location(),
+                    "may be the import or the total consumption",
+                    f"if it is the import, {advise_import(plain)}; if it is the total, "
+                    "call it consumption; if it is the balance, remove the export",
+                )
             )
         if drawn is None and (drawn := load or plain):
             self._check_not_solar(drawn, is_alone=not fed_in)

@@ -10,7 +10,7 @@ import numpy as np
 from veilgrid.scenario.downloads.time_columns import split_words
 from veilgrid.scenario.meters.channels import Channel
 from veilgrid.scenario.meters.labels import role_of
-from veilgrid.scenario.meters.model import Meter, MeterOptions
+from veilgrid.scenario.meters.model import Meter, MeterOptions, UnclearFlow
 from veilgrid.scenario.meters.naming import name_of_file, role_of_file, twins_of
 from veilgrid.scenario.meters.settings import advise
 from veilgrid.tables.diagnostics import Diagnostics, format_names
@@ -50,7 +50,7 @@ def check_names(
                 checked += [replace(c, label=replace(c.label, name="")) for c in own]
                 continue
             if unclear and not options.direction:
-                _reject(unclear[-1], own, diagnostics)
+                diagnostics.add_error(*_unknown_direction(unclear[-1], own))
             checked += own
         else:
             checked += own
@@ -107,10 +107,12 @@ def _reject_plant(
     )
     setting = advise(own[0].file if is_alone else other.file, f"columns = {{ {entries} }}")
     elsewhere = f" in {other.file}" * (other.file != own[0].file)
-    diagnostics.add_error(
-        f"{own[0].file} column {own[0].column}",
-        f"may belong to one meter with {other.column}{elsewhere}",
-        f"if so, {same}; if {apart}, {setting}",
+    diagnostics.errors.append(
+        UnclearFlow(
+            f"{own[0].file} column {own[0].column}",
+            f"may belong to one meter with {other.column}{elsewhere}",
+            f"if so, {same}; if {apart}, {setting}",
+        )
     )
 
 
@@ -165,11 +167,12 @@ def _with_owner(channel: Channel, siblings: Sequence[Channel], diagnostics: Diag
                 diagnostics.add_warning(f"{channel.file} column {channel.column}", problem, advice)
             return replace(channel, label=replace(label, name=other.label.name))
         if not label.role and not (channel.kwh < 0).any():
-            _reject(channel, [other, channel], diagnostics)
+            diagnostics.errors.append(UnclearFlow(*_unknown_direction(channel, [other, channel])))
     return channel
 
 
-def _reject(channel: Channel, columns: Sequence[Channel], diagnostics: Diagnostics) -> None:
+def _unknown_direction(channel: Channel, columns: Sequence[Channel]) -> tuple[str, str, str]:
+    """Return the place, the problem and the remedy of a column that may be a meter's feed-in."""
     headers = [own.column for own in columns]
     entries = ", ".join(
         f'"{own.column}" = "{"export" if own is channel else "import"}"'
@@ -181,7 +184,7 @@ def _reject(channel: Channel, columns: Sequence[Channel], diagnostics: Diagnosti
         f"{advise(channel.file, f'columns = {{ {entries} }}')}, with the right directions; if they "
         'are members of their own, write direction = "net" there'
     )
-    diagnostics.add_error(f"{channel.file} column {channel.column}", problem, advice)
+    return f"{channel.file} column {channel.column}", problem, advice
 
 
 def check_balances(
@@ -204,11 +207,14 @@ def check_balances(
             continue
         for owner in sorted(owner for owner in owners if owner and _extends(name, owner)):
             setting = advise(channel.file, f'columns = {{ "{channel.column}" = "net" }}')
-            diagnostics.add_error(
-                f"{channel.file} column {channel.column}",
-                f"has negative values, and may belong to the meter {owner}",
-                f"if it is its feed-in, call it {owner} export; if it is its balance, remove the "
-                f"other columns of {owner} and call it {owner}; if it is another meter, {setting}",
+            diagnostics.errors.append(
+                UnclearFlow(
+                    f"{channel.file} column {channel.column}",
+                    f"has negative values, and may belong to the meter {owner}",
+                    f"if it is its feed-in, call it {owner} export; if it is its balance, remove "
+                    f"the other columns of {owner} and call it {owner}; if it is another meter, "
+                    f"{setting}",
+                )
             )
 
 

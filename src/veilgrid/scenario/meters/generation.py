@@ -8,6 +8,7 @@ from numpy.typing import NDArray
 
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
+from veilgrid.scenario.meters.model import UnclearFlow
 from veilgrid.scenario.meters.resampling import Series
 from veilgrid.scenario.meters.settings import advise
 from veilgrid.tables.diagnostics import Diagnostics, format_more_rows
@@ -67,7 +68,9 @@ class GenerationRules:
             )
             advice = "give it the same sign in all rows and files; if the plant drew that energy, "
             advice += advise(generated.channel.file, 'outliers = "keep"')
-            self.diagnostics.add_error(generated.location(interval), problem, advice)
+            self.diagnostics.errors.append(
+                UnclearFlow(generated.location(interval), problem, advice)
+            )
 
     def _check_export(self, generated: Series, fed_in: Series, load: Series) -> None:
         """Reject a day with more export than generation, which would be added to the import."""
@@ -79,7 +82,9 @@ class GenerationRules:
                 'leave lost readings empty, without missing = "zero"; if the consumption is the '
                 f"import, {advise_import(load)}; if a battery fed in that energy, {keep}"
             )
-            self.diagnostics.add_error(generated.location(interval), problem, advice)
+            self.diagnostics.errors.append(
+                UnclearFlow(generated.location(interval), problem, advice)
+            )
 
     def _find_excess(self, excess_kwh: Floats, generated: Series) -> int | None:
         """Return the worst interval of the first day whose sum is beyond standby consumption."""

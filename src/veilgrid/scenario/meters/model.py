@@ -8,6 +8,7 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
+from veilgrid.errors import Finding
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.tables.encoding import fold_name
@@ -26,6 +27,10 @@ class Quality(IntEnum):
     """It is as the file gives it, but the sensor seems to have been dead or stuck."""
     MISSING = 3
     """There is no usable reading, and the energy is NaN."""
+
+
+class UnclearFlow(Finding):
+    """An error about columns that state a direction; read as plain loads, they would be wrong."""
 
 
 @dataclass(frozen=True, kw_only=True)
