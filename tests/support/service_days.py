@@ -625,11 +625,15 @@ class Street:
         )
 
     def billed_costs(self, number: int) -> dict[str, float]:
-        """Return the total of the statement of a day that each member holds, by bus."""
+        """Return the total of the statement of a day that each member holds, by bus.
+
+        The buses are in the order of the accounts, which decides who gets a cent in a tie.
+        """
         bills = (
             load_period(self.bill_folder(n, number)).bill for n in self.programme.members(number)
         )
-        return {entry.member: entry.total_cents / 100 for one in bills for entry in one.statements}
+        entries = sorted((e for one in bills for e in one.statements), key=lambda e: e.number)
+        return {entry.member: entry.total_cents / 100 for entry in entries}
 
     def open_costs(
         self, number: int, net_kwh: dict[str, np.ndarray] | None = None
