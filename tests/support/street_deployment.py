@@ -1,6 +1,6 @@
 """The README's street on the machines of a deployment, compared with its backtest for each member.
 
-    python -m tests.support.street_deployment [DAYS=7 [SIGNAL_PERIOD_S=300]]
+    python -m tests.support.street_deployment [DAYS=28 [SIGNAL_PERIOD_S=300]]
 
 Four parties, the operator and 13 site processes run in the seeded simulator, with typical hardware,
 a network fee and battery wear. The log, the day-ahead sums, the envelopes, the live signal and the
@@ -38,7 +38,7 @@ from veilgrid.study.community.community import Community, Setup
 from veilgrid.study.community.recording import Recording
 from veilgrid.study.community.simulation import quiet_processes
 
-FIRST_DAY = date(2016, 4, 18)
+FIRST_DAY, LAST_DAY = date(2016, 4, 18), date(2016, 5, 15)
 NETWORK_FEE, WEAR_PER_KWH = "0.06 EUR/kWh", 0.03
 _TICK_S = 20.0
 """The time between two steps of the households and their controllers."""
@@ -58,6 +58,9 @@ class ForecastStreet(Recording):
         self._expected = lru_cache(maxsize=4)(self._forecast_at_gate_closure)
 
     def _forecast_at_gate_closure(self, day: date) -> ScenarioForecast:
+        if day > LAST_DAY:
+            # The community runs into this day only to wait for the last bill.
+            day -= timedelta(7)
         recorded, start = self._history.scenario, self._history.start_of(day)
         closure = start - round(GATE_CLOSURE_HOURS / recorded.horizon.hours)
         return forecast_scenario(
@@ -114,26 +117,35 @@ def run_deployment(folder: Path, days: list[date], signal_period_s: float) -> pd
     store_errors(community, street, days[0])
     community.run_until(street.time_s(days[0]))
     first_kwh, fed_kwh = (battery_totals(community, key) for key in ("energy", "fed_kwh"))
+    costs = pd.Series(0.0, street.homes)
     for day in days:
         began_s, followed = time.process_time(), community.signal_count
         store_errors(community, street, day + timedelta(1))
         control_until(community, street.time_s(day + timedelta(1)))
+        if day > days[0]:
+            costs += statement_totals(community, day - timedelta(1))
         due = len(street.homes) * 86_400 / signal_period_s
         print(
             f"{day}: {(community.signal_count - followed) / due:.1%} of the signals followed, "
-            f"{time.process_time() - began_s:.0f} CPU s",
+            f"{costs.sum():.2f} EUR billed before it, {time.process_time() - began_s:.0f} CPU s",
             file=sys.stderr,
         )
     last_kwh = battery_totals(community, "energy")
-    costs = WEAR_PER_KWH * (battery_totals(community, "fed_kwh") - fed_kwh)
+    costs += WEAR_PER_KWH * (battery_totals(community, "fed_kwh") - fed_kwh)
     control_until(community, street.time_s(days[-1] + timedelta(1), 1.5))
-    for process in community.members():
-        for day in days:
-            (bill,) = process.bills.of_period(period_of(process.settings.deployment, day))
-            (statement,) = bill.statements
-            assert (statement.missing, statement.totals.estimated_intervals) == ("", 0), statement
-            costs[process.bus] += statement.total_cents / 100
+    costs += statement_totals(community, days[-1])
     return pd.DataFrame({"deployment": costs, "first_kwh": first_kwh, "last_kwh": last_kwh})
+
+
+def statement_totals(community: Community, day: date) -> pd.Series:
+    """Return what each member's own process says that it owes for a day, in EUR."""
+    totals = {}
+    for process in community.members():
+        (bill,) = process.bills.of_period(period_of(process.settings.deployment, day))
+        (statement,) = bill.statements
+        assert (statement.missing, statement.totals.estimated_intervals) == ("", 0), statement
+        totals[process.bus] = statement.total_cents / 100
+    return pd.Series(totals)
 
 
 def store_errors(community: Community, street: ForecastStreet, day: date) -> None:
@@ -142,7 +154,7 @@ def store_errors(community: Community, street: ForecastStreet, day: date) -> Non
         process.settings.state.save(DATA_SNAPSHOTS, samples, f"{day}/{FORECAST_ERRORS_FILE}")
 
 
-def main(day_count: int = 7, signal_period_s: int = 300) -> None:
+def main(day_count: int = 28, signal_period_s: int = 300) -> None:
     days = [FIRST_DAY + timedelta(number) for number in range(day_count)]
     with tempfile.TemporaryDirectory() as folder, quiet_processes():
         table = run_deployment(Path(folder), days, signal_period_s)
