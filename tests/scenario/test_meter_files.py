@@ -694,6 +694,45 @@ def test_a_balance_is_rejected_beside_a_stated_import_and_in_another_table():
             read(file | {"b_kwh.csv": second}, settings=settings)
 
 
+def advised_setting(text):
+    with pytest.raises(InputError, match=r"one meter|count twice") as caught:
+        read(text)
+    return re.search(r"columns = \{.*?\}", str(caught.value))[0]
+
+
+@pytest.mark.parametrize("headers", [("anna in", "anna out"), ("anna (ein)", "anna (aus)")])
+def test_in_and_out_are_one_meter_once_their_directions_are_stated(headers):
+    columns = dict(zip(headers, (DRAWN, FED_IN), strict=True))
+    text = table(**columns, ben=BEN)
+    setting = advised_setting(text)
+    meters = read(text, settings=setting).meters
+    assert list(meters) == ["anna", "ben"]
+    assert_energy(meters["anna"], DRAWN, FED_IN)
+    with pytest.raises(InputError, match="may belong to the meter anna"):
+        read(table(**columns, anna_net=DRAWN - FED_IN, ben=BEN), settings=setting)
+    members = table(**dict(zip(headers, (ANNA, CAFE), strict=True)), ben=BEN)
+    for options in ({"names": (*headers, "ben")}, {"settings": 'direction = "net"'}):
+        assert list(read(members, **options).meters) == [*headers, "ben"]
+
+
+@pytest.mark.parametrize("sign", [1, -1])
+def test_a_balance_is_recognised_by_its_values_under_any_name(sign):
+    own = {"anna import": DRAWN, "anna export": FED_IN, "ben": BEN}
+    text = table(**own, saldo=sign * (DRAWN - FED_IN).round(2))
+    assert list(read(text, settings=advised_setting(text)).meters) == ["anna", "ben", "saldo"]
+    assert len(read(table(**own, dirk=(BEN - SUN).round(3))).meters) == 3
+
+
+@pytest.mark.parametrize("plant", ["Generation", "PV"])
+def test_a_plant_and_its_export_without_a_name_do_not_count_twice(plant):
+    text = table(Haus=ANNA, **{plant: SUN}, Export=FED_IN)
+    meters = read(text, settings=advised_setting(text)).meters
+    assert_energy(meters[plant], fed_in=SUN)
+    assert_energy(meters["Export"], fed_in=FED_IN)
+    named = table(anna_consumption=ANNA, anna_generation=SUN, anna_export=FED_IN)
+    assert_energy(read(named).meters["anna"], DRAWN, FED_IN)
+
+
 def test_a_stated_export_stays_with_its_own_import():
     files = {
         "a_kwh.csv": table(Huber_import=CAFE, dirk=CAFE + 1, eva=BEN + 1),

@@ -9,10 +9,11 @@ import numpy as np
 
 from veilgrid.scenario.downloads.time_columns import split_words
 from veilgrid.scenario.meters.channels import Channel
-from veilgrid.scenario.meters.labels import role_of
+from veilgrid.scenario.meters.labels import is_plant, parse_label, role_of
+from veilgrid.scenario.meters.layouts import GENERIC
 from veilgrid.scenario.meters.model import Meter, MeterOptions, UnclearFlow
 from veilgrid.scenario.meters.naming import name_of_file, role_of_file, twins_of
-from veilgrid.scenario.meters.settings import advise
+from veilgrid.scenario.meters.settings import FileSettings, advise
 from veilgrid.tables.diagnostics import Diagnostics, format_names
 from veilgrid.tables.encoding import fold_name
 
@@ -21,6 +22,9 @@ _QUANTITY: Final = re.compile(
     r"volume|menge|arbeit)\b"
 )
 _PLANT_FILE: Final = re.compile(r"\b(pv|solar|[fp]h?otovolta)")
+_IN_OR_OUT: Final = re.compile(r"(?<![^\W_])(?:(in|ein)|out|aus|uit)(?![^\W_])", re.IGNORECASE)
+_ROUNDING_SHARE: Final = 0.02
+"""Two series are the same if they differ by less than this share of their energy."""
 
 
 def check_names(
@@ -37,9 +41,12 @@ def check_names(
     known, checked = {fold_name(name) for name in options.names}, []
     open_files = set[str]()
     for file, own in by_file.items():
-        names = {channel.label.name for channel in own}
         if _rejects_generation(own, options, diagnostics):
             continue
+        if own[0].is_table and not own[0].settings.name:
+            _check_unnamed_plant(own, known, diagnostics)
+            own[:] = _join_in_and_out(own, known, diagnostics)
+        names = {channel.label.name for channel in own}
         if not own[0].is_table or own[0].settings.name or known & {*map(fold_name, names)}:
             checked += own
         elif _describes_one_meter(file, by_file):
@@ -67,6 +74,62 @@ def check_names(
     ]
     siblings = {f: by_file[f] + [c for c in drawing if c.file != f] for f in open_files}
     return [_with_owner(c, siblings.get(c.file, ()), diagnostics) for c in checked]
+
+
+def _join_in_and_out(
+    columns: Sequence[Channel], known: set[str], diagnostics: Diagnostics
+) -> list[Channel]:
+    """Make one meter of ``anna in`` and ``anna out``, or reject them if their directions are open.
+
+    The words do not decide, since they may be meant from the side of the home or of the grid.
+    """
+    sides: dict[tuple[str, bool], Channel] = {}
+    for channel in columns:
+        name = channel.label.name
+        if (words := list(_IN_OR_OUT.finditer(name))) and fold_name(name) not in known:
+            word = words[-1]
+            stem = re.sub(r"[\[(]\s*[\])]", "", name[: word.start()] + name[word.end() :])
+            sides[" ".join(stem.split()).strip(" _-:./"), bool(word[1])] = channel
+    names: dict[str, str] = {}
+    for (stem, is_in), second in sides.items():
+        first = sides.get((stem, True))
+        if is_in or first is None or first.column == second.column:  # Cells name the meters.
+            continue
+        roles = {first.label.role, second.label.role}
+        if roles == {"import", "export"}:
+            names |= {first.column: stem, second.column: stem}
+        elif "" in roles:
+            drawn, fed_in = (second, first) if first.label.role == "export" else (first, second)
+            _, problem, advice = _unknown_direction(fed_in, [drawn, fed_in])
+            unclear = drawn if fed_in.label.role else fed_in
+            where = f"{unclear.file} column {unclear.column}"
+            diagnostics.errors.append(UnclearFlow(where, problem, advice))
+    return [
+        replace(c, label=replace(c.label, name=names[c.column])) if c.column in names else c
+        for c in columns
+    ]
+
+
+def _check_unnamed_plant(
+    columns: Sequence[Channel], known: set[str], diagnostics: Diagnostics
+) -> None:
+    """Reject ``generation`` beside ``export`` among members, which would count as two plants."""
+    unnamed = {
+        channel.label.role: channel
+        for channel in columns
+        if (text := channel.label.text) == channel.label.name and fold_name(text) not in known
+        if is_plant(text) or (role_of(text) and not parse_label(text, GENERIC).name)
+    }
+    if (generation := unnamed.get("generation")) and (fed_in := unnamed.get("export")):
+        setting = advise(generation.file, f'columns = {{ "{generation.column}" = "export" }}')
+        diagnostics.errors.append(
+            UnclearFlow(
+                f"{generation.file} column {generation.column}",
+                f"may belong to one meter with {fed_in.column}, but names no meter",
+                "if so, add the meter's name and the direction to each of its headers, as in anna "
+                f"consumption, anna generation and anna export; if it is another plant, {setting}",
+            )
+        )
 
 
 def _rejects_generation(
@@ -216,6 +279,39 @@ def check_balances(
                     f"{setting}",
                 )
             )
+
+
+def check_repeats(
+    meters: Mapping[str, Meter],
+    settings: Mapping[str, FileSettings],
+    options: MeterOptions,
+    diagnostics: Diagnostics,
+) -> None:
+    """Reject a column of any name whose values are the balance of another meter in its table."""
+    derived = [m for m in meters.values() if len(m.directions) > 1 or m.generation_kwh is not None]
+    sizes = np.array([np.nansum(np.abs(meter.net_kwh)) for meter in derived])
+    known = {*map(fold_name, options.names), *(fold_name(meter.name) for meter in derived)}
+    for name, meter in meters.items():
+        file, column = meter.locations
+        if fold_name(name) in known or column in settings[name].columns:
+            continue
+        if not (np.nansum(meter.import_kwh) and np.nansum(meter.export_kwh)):
+            continue
+        net = np.nan_to_num(meter.net_kwh)
+        size = np.abs(net).sum()
+        for index in np.flatnonzero(np.abs(sizes - size) < _ROUNDING_SHARE * size):
+            owner = derived[index]
+            theirs = np.nan_to_num(owner.net_kwh)
+            difference = min(np.abs(net - theirs).sum(), np.abs(net + theirs).sum())
+            if file in owner.files and difference < _ROUNDING_SHARE * size:
+                setting = advise(file, f'columns = {{ "{column}" = "net" }}')
+                diagnostics.errors.append(
+                    UnclearFlow(
+                        meter.location(),
+                        f"has the values of the balance of {owner.name}, which would count twice",
+                        f"remove it; if it is another meter, {setting}",
+                    )
+                )
 
 
 def check_directions(

@@ -20,6 +20,7 @@ from veilgrid.scenario.meters.doubts import (
     check_balances,
     check_directions,
     check_names,
+    check_repeats,
     warn_of_copies,
 )
 from veilgrid.scenario.meters.files import MeterFiles, MeterSource
@@ -93,6 +94,7 @@ def read_meters(
     meters = {name: assembler.build(name, by_meter.pop(name)) for name in settings}
     for name in find_main_meters(meters, settings, options, own):
         del meters[name]
+    check_repeats(meters, settings, options, own)
     is_decided = options.allows_gaps or any(file.missing for file in settings.values())
     if not (context.horizon or is_decided):
         own.errors += period.check_gaps(list(meters.values()), horizon, source)
