@@ -473,6 +473,32 @@ def test_a_cancellation_yields_only_to_a_new_limit(linked):
     assert limits_by_minute(street, start_s) == [12, 12, None, None, None]
 
 
+@pytest.mark.parametrize("has_earlier_event", [False, True])
+@pytest.mark.parametrize(("kind", "during"), [("IMPORT", (12, np.inf)), ("EXPORT", (16, 12))])
+def test_a_command_holds_during_and_after_a_lower_event(linked, kind, during, has_earlier_event):
+    street, vtn = Street(linked.path), linked.vtn
+    start_s = street.now_s
+    if has_earlier_event:
+        vtn.publish("IMPORT", 20.0, start_s, 60)
+    street.run(35)
+    command = street.request(import_max=16.0, minutes=30)
+    street.run(70)
+    vtn.publish(kind, 12.0, start_s, 60)
+    vtn.events.reverse()  # The first event has priority.
+    street.run(130)
+    timeline = timeline_at(street.log.state, street.now_s)
+    assert request_at(timeline, start_s + 600).limits_kw == during
+    vtn.events = vtn.events[1:]
+    street.run(130)
+    street.now_s = command.end_s - 120
+    street.run(120)
+    after = 20 if has_earlier_event else None
+    assert limits_by_minute(street, start_s) == [16, 16, 16, after, after]
+    timeline = timeline_at(street.log.state, street.now_s)
+    assert all(part.export_max_kw is None for part in timeline if part.end_s > start_s + 600)
+    assert not street.warning("openadr")
+
+
 def test_the_factor_of_the_source_scales_an_event(linked):
     linked.path.write_text(linked.path.read_text() + "factor = 0.5\n")
     street = Street(linked.path)

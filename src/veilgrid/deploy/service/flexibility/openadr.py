@@ -103,11 +103,26 @@ def _is_tighter(new: list[Request], old: list[Request], time_s: float) -> bool:
     return new_kw[0] < old_kw[0] or new_kw[1] < old_kw[1]
 
 
+def _keep_command(event: Request | None, command: Request | None) -> Request | None:
+    """Return the lower limit of both in each direction, or the event if they exclude each other."""
+    if command is None or command.limits_kw == (math.inf, math.inf):
+        return event
+    event = event or replace(command, name=REQUEST_NAME)
+    import_kw, export_kw = (
+        None if limit == math.inf else limit
+        for limit in map(min, event.limits_kw, command.limits_kw)
+    )
+    end_s = min(event.end_s, command.end_s)
+    both = replace(event, end_s=end_s, import_max_kw=import_kw, export_max_kw=export_kw)
+    return event if both.problem else both
+
+
 class OpenAdrService(Service):
     """Polls a server, and submits the differences between its limits and the log.
 
     A command, also one that cancels, replaces the limits that the server had asked for before it.
-    Within its span, only a limit that is lower than those is submitted.
+    Within its span, only a limit that is lower than those is submitted. The command's own limits
+    still hold then, so they remain if that event is deleted.
     """
 
     def __init__(self, context: Context, poll: OpenAdrServer) -> None:
@@ -169,7 +184,9 @@ class OpenAdrService(Service):
         period_s = self._context.settings.deployment.signal_period_s
         known = build_timeline(request for request in earlier if request.name == REQUEST_NAME)
         commands = [part for part in overlay(earlier) if part.name != REQUEST_NAME]
-        edges = {s for part in (*limits, *known, *commands) for s in (part.start_s, part.end_s)}
+        issued = overlay(request for request in earlier if request.name != REQUEST_NAME)
+        parts = (*limits, *commands, *issued)
+        edges = {s for part in (*parts, *known) for s in (part.start_s, part.end_s)}
         due_s = {s for s in edges if first_s < s <= first_s + LEAD_S}
         due_s |= {  # A deleted event must not return after a command if this process is down then.
             end_s
@@ -177,8 +194,8 @@ class OpenAdrService(Service):
             if end_s > first_s and not _is_tighter(limits, known, end_s)
         }
         for time_s in (first_s, *sorted(period_s * math.ceil(s / period_s) for s in due_s)):
-            wanted, present = request_at(limits, time_s), request_at(known, time_s)
-            latest = request_at(earlier[::-1], time_s)
+            wanted = _keep_command(request_at(limits, time_s), request_at(issued, time_s))
+            present, latest = request_at(known, time_s), request_at(earlier[::-1], time_s)
             if latest in self._replaced:
                 if not _is_tighter(limits, self._replaced[latest], time_s):
                     continue
@@ -186,7 +203,7 @@ class OpenAdrService(Service):
                 continue
             ends_s = [time_s + DURATION_MAX_S, *(part.end_s for part in known[-1:])]
             request = wanted or Request(REQUEST_NAME, time_s, min(ends_s))
-            starts_s = [part.start_s for part in (*limits, *commands) if part.start_s > time_s]
+            starts_s = [part.start_s for part in parts if part.start_s > time_s]
             request = replace(request, start_s=time_s, end_s=min([request.end_s, *starts_s]))
             if request.problem:
                 return f"an event is ignored, because {request.problem}"
