@@ -176,6 +176,10 @@ def test_a_sealed_day_from_files_resumes_after_kill_9_and_is_recorded(
     plan = plan_central(day, Limits.of(day.network)).setpoints
     costs = sum(site.cost(x) for site, x in zip(day.sites, plan, strict=True))
     assert sum(site["cost"] for site in sites) == pytest.approx(costs, rel=2e-2)
+    certificate = plans[0]["certificate"]
+    assert plans[1]["certificate"] == certificate
+    # The central plan is optimal only up to its solver's tolerance, for which a cent allows.
+    assert abs(certificate["cost"] - day.cost(plan)) <= certificate["gap"] + 0.01
     assert {site["site"] for site in sites} == {str(site.name) for site in day.sites}
     assert all(site["payment"] is not None for site in sites)
     accounts = json.loads((tmp_path / "out" / "operator.json").read_text())["sites"]

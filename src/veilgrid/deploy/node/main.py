@@ -527,7 +527,10 @@ def _result_json(
         return {**identity, **outcome.as_json()}
     public = getattr(outcome, "public", {})
     details = {"unrecorded": public["unrecorded"]} if "unrecorded" in public else {}
-    if electrical := (public.get("certificate") or {}).get("electrical"):
+    certificate = public.get("certificate") or {}
+    if "gap" in certificate:
+        details["certificate"] = {key: certificate[key] for key in ("cost", "gap")}
+    if electrical := certificate.get("electrical"):
         extremes = {key: electrical.get(key) for key in ("vm_min_pu", "vm_max_pu", "loading_max")}
         details["ac_check"] = {"passed": has_passed_power_flow(electrical), **extremes}
     return {**identity, "status": _status(outcome), "sites": plan, **details}
