@@ -113,6 +113,10 @@ def test_rules_that_cannot_apply_are_rejected(run_init, tmp_path):
     (tmp_path / "table.csv").write_text("member,share\nhome-1,much\n")
     for options, problem in (
         (("--key", "static"), "--key: needs --community-price"),
+        (
+            ("--scheme", "masked", "--community-price", "mean"),
+            "--community-price: needs --closes, the scheme sealed",
+        ),
         (("--surcharge", "1 ct/kWh"), "--surcharge: needs a file or URL"),
         (("--prices", "p.csv", "--surcharge", "0.18"), "--surcharge"),
         (("--join-approvals", 2), "only 1 organisation"),

@@ -245,6 +245,40 @@ def test_a_party_that_spoils_the_opening_does_not_lose_the_day_ahead_sums() -> N
     assert [inputs.sums for inputs in services.inputs.values()] == [[TOTAL_KW]] * 5
 
 
+@pytest.mark.parametrize("corrupt", [1, 4])
+def test_a_corrupt_party_spoils_three_live_signals_of_four(corrupt: int) -> None:
+    """It stalls once the others have locked the slot, and sends everybody a false position."""
+    services, party, locked = live_services(), f"party-{corrupt}", set()
+    rule = LiveSignal(NAMES, SignalRules(noise=0.0, interval_s=3600, period_s=8))
+    limits = exchange_limits_at(services.settings[party], services.now_s)
+    arrived = []
+
+    def stall(sender, send):
+        if sender != party or not isinstance(message := send.message, AttemptMessage):
+            return send
+        slot = services.machines[party].services["sums"].sums._slots[message.slot]
+        if slot._is_locked:
+            locked.add(message.slot.index)
+        return None if slot._is_locked else send
+
+    services.tamper = stall
+    for level_kw in range(-4, 4):
+        index = int(services.now_s // 8) + 1
+        offers = {name: offer_mw(level_kw + k) for k, name in enumerate(NAMES)}
+        for name, inputs in services.inputs.items():
+            inputs.offer, inputs.signals = offers[name], []
+        services.run(1)
+        for node in sorted(services.machines.keys() - {party}):
+            services.send(party, Send(node, SlotResult(Slot("live", index), 5, 3, (0.0,))))
+        services.run(7)
+        position = pytest.approx(rule.step(offers, *limits), abs=1 / SIGNAL_RESOLUTION)
+        is_on_standby = index % 4 + 1 == corrupt
+        expected = [position] if is_on_standby else []
+        assert [inputs.signals for inputs in services.inputs.values()] == [expected] * 5
+        arrived += services.inputs["anna"].signals
+    assert (len(arrived), len(locked)) == (2, 6)
+
+
 def test_envelopes_need_every_site_but_only_three_parties(tmp_path) -> None:
     tables = community_tables(days=1)
     tables["branches"]["rating_kva"] = 20
@@ -388,6 +422,19 @@ def test_the_operators_own_processes_complete_no_group() -> None:
     assert "from 3 site processes, but the parties count 2" in anna.fallback_cause
     assert anna.fallback_cause in warnings["live_sums"]
     assert warnings["connections"] == "cara is offline"
+
+
+@pytest.mark.parametrize("demand_kw", [3.0, 7.0])
+def test_two_invented_members_isolate_the_demand_of_a_home(demand_kw: float) -> None:
+    """They join with keys of their own, so they complete a group, and their inputs are known."""
+    names = ["anna", "invented-1", "invented-2"]
+    services = SumServices(names, timeout_s=4.0)
+    home, *invented = services.inputs.values()
+    home.demand_kw = demand_kw
+    load_plans(services, names)
+    services.run(8)
+    (sum_kw,) = invented[0].sums
+    assert sum_kw - sum(inputs.demand_kw for inputs in invented) == demand_kw
 
 
 def test_a_member_that_leaves_fades_out_and_cannot_submit() -> None:

@@ -217,6 +217,23 @@ def test_the_owner_is_told_that_the_grid_meter_is_flipped(site: Settings) -> Non
     assert home.status.warnings["meter_readings"] == f"home-1: {notice}"
 
 
+def test_the_owner_is_told_that_the_grid_meter_is_frozen(site: Settings) -> None:
+    """The battery starts to charge, and the meter repeats its value for 30 minutes."""
+    home = Driven(site, store_plans(site, 20))
+
+    def send(battery_kw: float) -> str:
+        devices = {"battery-1": {"kw": battery_kw, "soc_percent": 50}, "roof-1": {"kw": 0}}
+        return home.send(300, grid_kw=0.4, devices=devices)
+
+    assert not any(send(0.0) for _ in range(12)), "a steady value alone is no fault"
+    assert not any(send(-3.0) for _ in range(5)), "each reading counts for five minutes"
+    assert "meter_readings" not in home.status.warnings
+    assert "implausible" in send(-3.0)
+    notice = home.controller.site_reports()["home-1"].notices[0]
+    assert "The grid meter repeats one value" in notice
+    assert home.status.warnings["meter_readings"] == f"home-1: {notice}"
+
+
 def test_the_small_values_of_a_meter_in_watts_do_not_pass_as_kilowatts(site: Settings) -> None:
     """A battery holds the meter near zero, and all larger values exceed the connection's power."""
     now_s = store_plans(site, 20)

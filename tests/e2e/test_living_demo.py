@@ -10,6 +10,8 @@ from pathlib import Path
 import httpx
 import pytest
 
+from veilgrid.deploy.log.records import is_run_by_operator
+
 
 @pytest.mark.slow
 def test_the_demo_shows_changing_readings_until_it_is_interrupted() -> None:
@@ -30,6 +32,8 @@ def test_the_demo_shows_changing_readings_until_it_is_interrupted() -> None:
                 assert member["home"]["cars"][0]["is_plugged"]
                 operator = client.get("api/operator").json()
                 assert (operator["is_planned"], operator["problems"]) == (True, [])
+                # The operator's own process holds the street's vacant buses.
+                assert sum(not is_run_by_operator(row["node"]) for row in operator["members"]) == 8
                 assert {client.get(page).status_code for page in ("member", "operator")} == {200}
             process.send_signal(signal.SIGINT)
             assert process.wait(120) == 0
