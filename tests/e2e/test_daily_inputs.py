@@ -14,9 +14,15 @@ from tests.support.community import veilgrid
 from tests.support.forked_command import ForkedCommand
 from tests.support.free_ports import free_ports
 from tests.support.small_day import small_scenario
+from veilgrid.control.bid import standalone_plan
+from veilgrid.deploy.devices.agent import StoredPlans
 from veilgrid.deploy.next_day import set_toml_keys
 from veilgrid.deploy.node.health import PlainHandler, ThreadServer
-from veilgrid.scenario.folders import save_scenario
+from veilgrid.deploy.service.controller import Controller
+from veilgrid.deploy.service.planned_day import controlled_runs, load_planned_day
+from veilgrid.deploy.service.status import ServiceStatus
+from veilgrid.deploy.settings import read_settings
+from veilgrid.scenario.folders import open_scenario, save_scenario
 
 pytestmark = pytest.mark.slow
 MEMBERS = {
@@ -34,13 +40,15 @@ def all_week(value: float) -> str:
 
 
 class PriceFeed(PlainHandler):
+    price = 0.045
+
     def do_GET(self) -> None:  # noqa: N802
         self.send_response(200)
         self.end_headers()
-        self.wfile.write(all_week(0.045).encode())
+        self.wfile.write(all_week(self.price).encode())
 
 
-def found(home: Path, prices: str) -> np.ndarray:
+def found(home: Path, prices: str, *rules: str) -> np.ndarray:
     """Set up the hosts, with two more buses that have no load; return the loads of `a` and `b`."""
     scenario, dso = small_scenario(), home / "dso"
     network = scenario.network
@@ -55,7 +63,7 @@ def found(home: Path, prices: str) -> np.ndarray:
     for name, roles in MEMBERS.items():
         veilgrid("join", home / name, *roles, "--base-port", free_ports(1))
         options += ["--request", home / name / f"{name}.request"]
-    options += ["--prices", prices, "--base-port", free_ports(10)]
+    options += ["--prices", prices, "--base-port", free_ports(10), *rules]
     output = veilgrid("init", dso, "--scenario", save_scenario(scenario, home / "small"), *options)
     assert "4 party" in output
     assert "warning" not in output
@@ -102,3 +110,52 @@ def test_days_are_planned_without_an_offline_member_and_after_the_operators_host
         imported = load.sum(axis=0) - supplied
         assert 0.35 < imported.min() <= imported.max() <= 0.4, "gas is dearer than the grid's 45"
         assert all(45 < price < 70 for site in sites for price in site.get("price", ()))
+
+
+class DearPriceFeed(PriceFeed):
+    price = 0.1  # At this price, the generator at `b` runs when it plans alone.
+
+
+@pytest.mark.parametrize("rules", [(), ("--community-price", "6 ct/kWh")], ids=["plans", "live"])
+def test_each_home_plans_alone_if_a_member_claims_more_than_the_network_carries(
+    tmp_path: Path, rules: tuple[str, ...]
+) -> None:
+    with ExitStack() as stack:
+        server = stack.enter_context(ThreadServer(DearPriceFeed, "127.0.0.1:0", ""))
+        found(tmp_path, f"http://{server.address}/prices", *rules)
+        claim = "interval,c\n" + "".join(f"{interval},2.0\n" for interval in range(4))
+        (tmp_path / "offline" / "sites" / "offline-site" / "load_p_mw.csv").write_text(claim)
+        processes = {
+            config.stem: stack.enter_context(
+                ForkedCommand(tmp_path / f"{config.stem}.log", "node", config, "--rehearse", 1)
+            )
+            for name in ("dso", *MEMBERS)
+            for config in (tmp_path / name).glob("nodes/*.toml")
+            if (tmp_path / name / "keys" / f"{config.stem}.seed").exists()
+        }
+        for node in ("operator", *(f"{name}-site" for name in MEMBERS)):
+            processes[node].wait_for(f"{node}.json")
+    reason = "no plan meets the rating or limit of the branch to bus a in 4 intervals"
+    assert reason in (tmp_path / "operator.log").read_text()
+    for name, has_device in {"coop": True, "third": True, "fourth": False}.items():
+        (path,) = (tmp_path / name).glob("plans/*/*-site.json")
+        result = json.loads(path.read_text())
+        assert result["status"] == "infeasible"
+        assert result["reason"].startswith(reason)
+        assert any("each site plans alone" in warning for warning in result["warnings"])
+        (site,) = result["sites"]
+        assert (site["fallback"], site["payment"], "price" in site) == (True, None, False)
+
+        settings = read_settings(tmp_path / name / "nodes" / f"{name}-site.toml")
+        day = load_planned_day(settings, controlled_runs(settings.state)[-1][0])
+        bid = open_scenario(settings.state_folder / "data" / day.run_id).day()
+        (own,) = (each for each in bid.sites if each.name == site["site"])
+        assert site["cost"] == pytest.approx(own.cost(standalone_plan(bid, own)), abs=0.01)
+        assert name != "third" or 0.2 < min(site["devices"][0]["p_mw"]) < 0.3
+        if rules:
+            status = ServiceStatus()
+            Controller(settings, lambda day=day: day.start_s + 60, status).step()
+            assert "starts from the site's own" in status.warnings["joint_plan"]
+        else:
+            schedules = StoredPlans(settings, ())(datetime.fromtimestamp(day.start_s + 60, UTC))
+            assert [schedule.is_planned for schedule in schedules] == [True] * has_device

@@ -222,6 +222,18 @@ def store_plan(settings: Settings, sites: list[dict[str, Any]]) -> None:
         settings.state.save(PLANS, sites, settings.planning_run.run_id)
 
 
+def store_standalone_plan(settings: Settings, sites: list[dict[str, Any]]) -> None:
+    """Store what the sites have planned alone, unless an earlier plan of that day still applies.
+
+    Live control makes its own stand-alone schedule; without it, devices follow a stored plan.
+    """
+    run = settings.planning_run
+    if settings.deployment.service_offset or (run and last_plan(settings, run.day, run)):
+        mark_infeasible(settings)
+    else:
+        store_plan(settings, sites)
+
+
 def plan_files(settings: Settings) -> dict[str, tuple[Path, Path]]:
     """Return for each day the latest plan, and the folder with the data that it was made from."""
     state_folder = settings.state_folder

@@ -266,8 +266,13 @@ class Limits:
 
     def describe(self, number: int) -> tuple[str, int]:
         """Return a row's kind (``voltage_min``, ``voltage_max`` or ``rating``) and its bus."""
-        kind, bus = divmod(number, len(self.tree))
-        return ("voltage_min", "voltage_max", "rating")[min(kind, 2)], bus
+        return describe_row(number, len(self.tree))
+
+
+def describe_row(number: int, bus_count: int) -> tuple[str, int]:
+    """Return the kind and the bus of a row of the :class:`Limits` of a network of some size."""
+    kind, bus = divmod(number, bus_count)
+    return ("voltage_min", "voltage_max", "rating")[min(kind, 2)], bus
 
 
 def _row_of(matrix: sparse.csr_matrix, index: int) -> Floats:

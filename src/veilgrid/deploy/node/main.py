@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -33,6 +33,7 @@ from veilgrid.deploy.day_files import (
     mark_infeasible,
     snapshot_at_gate_closure,
     store_plan,
+    store_standalone_plan,
     tariff_warnings,
 )
 from veilgrid.deploy.gate_closure import PlanningRun
@@ -51,6 +52,7 @@ from veilgrid.errors import (
     VeilgridError,
 )
 from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.lindistflow import describe_row
 from veilgrid.masked.messages import DayClosed, DayResult, StepEnded
 from veilgrid.pki import write_private
 from veilgrid.runtime.driver import EXIT_BUG, run_guarded
@@ -59,8 +61,14 @@ from veilgrid.runtime.node import until_fatal
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.sealed.ledger.record import has_passed_power_flow
+from veilgrid.tables.diagnostics import format_names
 
 _log = logging.getLogger("veilgrid.node")
+_LIMIT_NAMES: Final = {
+    "voltage_min": "the lower voltage limit at bus",
+    "voltage_max": "the upper voltage limit at bus",
+    "rating": "the rating or limit of the branch to bus",
+}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -168,6 +176,13 @@ class DayRunner:
         elif protocol.is_result(outcome):
             self._last_outcome = outcome
             _log_end(outcome)
+            if reason := _infeasibility(outcome, role.buses):
+                notice = f"there is no joint plan, so each site plans alone: {reason}"
+                if (run := self.settings.planning_run) and run.replan_from:
+                    notice = f"the re-plan has failed, so any earlier plan stays: {reason}"
+                _log.warning("%s", notice)
+                warnings = self.status_registry.status.warnings
+                self.status_registry.update(warnings=tuple(dict.fromkeys((*warnings, notice))))
             self._report_exclusions(role, outcome)
             self._write(role, is_ended=True)
 
@@ -188,6 +203,8 @@ class DayRunner:
         sites = role.read_plans() if is_ended else []
         plans = _published(sites)
         self.result = _result_json(self.settings, role.protocol.day, self._last_outcome, plans)
+        if reason := _infeasibility(self._last_outcome, role.buses):
+            self.result["reason"] = reason
         self.result |= _notices(self.status_registry)
         document = json.dumps(self.result, indent=1).encode() + b"\n"
         if not is_ended or document == self._written:
@@ -195,6 +212,8 @@ class DayRunner:
         # Devices follow the stored plan, and the next day starts from its end.
         if is_usable_plan(self._last_outcome) or _status(self._last_outcome) == "iteration_limit":
             store_plan(self.settings, [site for site in sites if "kept" in site])
+        elif reason:
+            store_standalone_plan(self.settings, sites)
         else:
             mark_infeasible(self.settings)
         self._written, folder = document, self.options.out
@@ -417,11 +436,7 @@ class Planner:
         _log.warning("%s: %s", run.name, notice)
         self._registry.update(warnings=(*self._registry.status.warnings, notice))
         sites = standalone_site_plans(settings) if settings.me.role == "site" else []
-        # Live control makes its own stand-alone schedule; without it, devices follow a stored plan.
-        if settings.deployment.service_offset:
-            mark_infeasible(settings)
-        else:
-            store_plan(settings, sites)
+        store_standalone_plan(settings, sites)
         self._registry.record_day_end(is_planned=not daily_inputs.is_reused)
         self._write_result(settings, run, folder, "alone", daily_inputs.no_joint_plan, sites)
         return PlanResult(Unreachable.exit_code if daily_inputs.is_reused else 0)
@@ -517,6 +532,21 @@ def is_usable_plan(outcome: Any) -> bool:
 def _status(outcome: Any) -> str:
     """Return the public status of a sealed day."""
     return "stopped" if outcome is None else SealedVerdict.of(outcome).status or "unknown"
+
+
+def _infeasibility(outcome: Any, buses: Sequence[str]) -> str:
+    """Return which limits no plan of a sealed day can meet; empty unless the day is infeasible."""
+    if _status(outcome) != "infeasible":
+        return ""
+    intervals: dict[str, set[int]] = {}
+    for row, interval, _ in outcome.public.get("unmet", ()):
+        kind, bus = describe_row(int(row), len(buses))
+        intervals.setdefault(f"{_LIMIT_NAMES[kind]} {buses[bus]}", set()).add(int(interval))
+    limits = [
+        f"{limit} in {len(own)} interval{'s' * (len(own) > 1)} (the first is interval {min(own)})"
+        for limit, own in intervals.items()
+    ]
+    return f"no plan meets {format_names(limits) if limits else 'the limits of the network'}"
 
 
 def _result_json(

@@ -151,6 +151,8 @@ def build_sealed_role(settings: Settings, excluded: Collection[str] = ()) -> Pro
 
 def _site_plans(inputs: SealedInputs, outcome: SiteOutcome) -> list[dict[str, Any]]:
     """Return the plan of each local site, with its price in currency/MWh if it took part."""
+    if outcome.public["status"] == "infeasible":  # The set-points are only the last iterate.
+        return _standalone_plans(inputs)
     base_mva, plans = inputs.parameter_file.base_mva, []
     for bus, site in inputs.sites.items():
         is_planned = bus in outcome.setpoints
@@ -167,7 +169,10 @@ def _site_plans(inputs: SealedInputs, outcome: SiteOutcome) -> list[dict[str, An
 
 def standalone_site_plans(settings: Settings) -> list[dict[str, Any]]:
     """Return the plan with which each local site does best against the tariff on its own."""
-    inputs = read_sealed_inputs(settings, is_alone=True)
+    return _standalone_plans(read_sealed_inputs(settings, is_alone=True))
+
+
+def _standalone_plans(inputs: SealedInputs) -> list[dict[str, Any]]:
     base_mva, costs = inputs.parameter_file.base_mva, inputs.standalone_costs
     return [
         site_plan_json(
