@@ -199,3 +199,14 @@ def test_generation_that_changes_its_sign_is_an_error_in_a_load_table(tmp_path):
     generation = np.where(HOURS.day < 5, SUN, -SUN)
     with pytest.raises(InputError, match="has another sign"):
         history(tmp_path, load_p_kwh=table(consumption=ANNA, generation=generation))
+
+
+def test_in_and_out_of_a_power_table_are_not_two_consumers(tmp_path):
+    text = table(anna_in=SPLIT["import"], anna_out=SPLIT["export"], ben=BEN)
+    with pytest.raises(InputError, match='"anna out" = "export"'):
+        history(tmp_path, load_p_kw=text)
+    setting = 'columns = { "anna in" = "import", "anna out" = "export" }'
+    (tmp_path / "meters.toml").write_text(f"[[meter]]\n{setting}")
+    _, series, _ = history(tmp_path, load_p_kw=text)
+    np.testing.assert_allclose(series["anna"], SPLIT["import"], atol=1e-6)
+    np.testing.assert_allclose(series["anna feed-in"], SPLIT["export"], atol=1e-6)

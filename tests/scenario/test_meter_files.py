@@ -700,7 +700,7 @@ def advised_setting(text):
     return re.search(r"columns = \{.*?\}", str(caught.value))[0]
 
 
-@pytest.mark.parametrize("headers", [("anna in", "anna out"), ("anna (ein)", "anna (aus)")])
+@pytest.mark.parametrize("headers", [("anna in", "anna out"), ("anna (ein)", "Anna (aus)")])
 def test_in_and_out_are_one_meter_once_their_directions_are_stated(headers):
     columns = dict(zip(headers, (DRAWN, FED_IN), strict=True))
     text = table(**columns, ben=BEN)
@@ -713,6 +713,36 @@ def test_in_and_out_are_one_meter_once_their_directions_are_stated(headers):
     members = table(**dict(zip(headers, (ANNA, CAFE), strict=True)), ben=BEN)
     for options in ({"names": (*headers, "ben")}, {"settings": 'direction = "net"'}):
         assert list(read(members, **options).meters) == [*headers, "ben"]
+
+
+@pytest.mark.parametrize("form", ["anna {} T{}", "anna {} (T{})"])
+def test_tariff_registers_of_in_and_out_are_one_meter(form):
+    energies = {"in": DRAWN, "out": FED_IN}
+    parts = {form.format(side, n): energies[side] * n for side in energies for n in (1, 2)}
+    text = table(**parts, ben=BEN)
+    meters = read(text, settings=advised_setting(text)).meters
+    assert list(meters) == ["anna", "ben"]
+    assert_energy(meters["anna"], 3 * DRAWN, 3 * FED_IN)
+
+
+def test_in_and_out_never_join_different_members():
+    own = {"anna": (DRAWN, FED_IN), "ben": (BEN, SUN)}
+    rows = [
+        f"{time},{name},{drawn[k]},{fed_in[k]}"
+        for name, (drawn, fed_in) in own.items()
+        for k, time in enumerate(HOURS)
+    ]
+    long_form = "\n".join(["time,member,ein,aus", *rows])
+    files = {f"{name}_kwh.csv": table(P_in=pair[0], P_out=pair[1]) for name, pair in own.items()}
+    for text, headers in ((long_form, ("ein", "aus")), (files, ("P in", "P out"))):
+        setting = 'columns = {{ "{}" = "import", "{}" = "export" }}'.format(*headers)
+        meters = read(text, settings=setting).meters
+        assert list(meters) == list(own)
+        for name, pair in own.items():
+            assert_energy(meters[name], *pair)
+    meters = read(table(Drive_In_import=ANNA, Drive_Out_import=BEN, Drive_Out_export=SUN)).meters
+    assert_energy(meters["Drive In"], ANNA)
+    assert_energy(meters["Drive Out"], BEN, SUN)
 
 
 @pytest.mark.parametrize("sign", [1, -1])

@@ -19,6 +19,7 @@ from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.downloads.layout import FORECAST_FILE, LOAD_FILE
 from veilgrid.scenario.downloads.sources import SourceOptions
+from veilgrid.scenario.meters.doubts import find_in_and_out
 from veilgrid.scenario.meters.labels import parse_label, split_unit
 from veilgrid.scenario.meters.model import Meter, MeterData, MeterOptions, UnclearFlow
 from veilgrid.scenario.meters.reader import read_meters
@@ -141,6 +142,7 @@ class _Converter:
             data = self._read(headers, diagnostics)
         except InputError as error:
             has_directions = any(isinstance(finding, UnclearFlow) for finding in error.findings)
+            has_directions &= not all(map(self._is_bus, grid.header[1:]))
             if (
                 (grid.layout.signature or has_directions)
                 and not headers
@@ -181,10 +183,13 @@ class _Converter:
 
     def _is_plain(self, meter: Meter) -> bool:
         """Return whether a meter is one column of a prepared table, named after its member."""
-        if split_unit(meter.locations[1]).text in self._cells_of("buses.csv", "bus"):
+        if self._is_bus(meter.locations[1]):
             return True
         is_split = "export" in meter.directions or meter.generation_kwh is not None
         return meter.is_named and not is_split
+
+    def _is_bus(self, header: str) -> bool:
+        return split_unit(header).text in self._cells_of("buses.csv", "bus")
 
     def _cells_of(self, table: str, *columns: str) -> list[Any]:
         """Return the cell, or the tuple of cells, of each row of the table of buses or devices."""
@@ -207,6 +212,7 @@ class _Converter:
         labels = [parse_label(header, grid.layout) for header in grid.header]
         units = {self.source.unit or label.unit or self.file.unit for label in labels[1:]}
         is_plain = all(label.name and not label.role for label in labels[1:])
+        is_plain &= not find_in_and_out(label.name for label in labels[1:])
         return is_plain and not grid.units and all(unit.casefold().endswith("w") for unit in units)
 
     def _mapped_headers(self, grid: Grid) -> dict[str, str] | None:

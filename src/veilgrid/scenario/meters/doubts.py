@@ -1,7 +1,7 @@
 """Find columns and files that would become members of their own by mistake."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -39,16 +39,17 @@ def check_names(
     for channel in channels:
         by_file.setdefault(channel.file, []).append(channel)
     known, checked = {fold_name(name) for name in options.names}, []
-    open_files = set[str]()
+    open_files: dict[str, list[Channel]] = {}
     for file, own in by_file.items():
         if _rejects_generation(own, options, diagnostics):
             continue
         if own[0].is_table and not own[0].settings.name:
             _check_unnamed_plant(own, known, diagnostics)
-            own[:] = _join_in_and_out(own, known, diagnostics)
         names = {channel.label.name for channel in own}
-        if not own[0].is_table or own[0].settings.name or known & {*map(fold_name, names)}:
+        if not own[0].is_table or own[0].settings.name:
             checked += own
+        elif known & {*map(fold_name, names)}:
+            checked += _join_in_and_out(own, known, diagnostics)
         elif _describes_one_meter(file, by_file):
             has_feed_in = any(c.label.role == "export" or (c.kwh < 0).any() for c in own)
             unclear = [channel for channel in own if not (channel.label.role or has_feed_in)]
@@ -60,8 +61,8 @@ def check_names(
                 diagnostics.add_error(*_unknown_direction(unclear[-1], own))
             checked += own
         else:
-            checked += own
-            open_files.add(file)
+            open_files[file] = _join_in_and_out(own, known, diagnostics)
+            checked += open_files[file]
     # The columns of one meter may be in several tables.
     named = [c for c in checked if c.is_table and c.label.name and not c.settings.name]
     if named:
@@ -72,8 +73,24 @@ def check_names(
         for c in named
         if c.label.role in ("import", "consumption") and c.label.name not in feeding
     ]
-    siblings = {f: by_file[f] + [c for c in drawing if c.file != f] for f in open_files}
+    siblings = {f: own + [c for c in drawing if c.file != f] for f, own in open_files.items()}
     return [_with_owner(c, siblings.get(c.file, ()), diagnostics) for c in checked]
+
+
+def find_in_and_out(names: Iterable[str]) -> dict[str, tuple[str, bool]]:
+    """Return for each name of a pair such as ``anna in``, ``anna out`` its meter and its side.
+
+    The side is True for *in*.
+    """
+    sides: dict[str, tuple[str, bool]] = {}
+    spellings: dict[str, str] = {}
+    for name in names:
+        if words := list(_IN_OR_OUT.finditer(name)):
+            word = words[-1]
+            stem = parse_label(f"{name[: word.start()]}import{name[word.end() :]}", GENERIC).name
+            sides[name] = spellings.setdefault(fold_name(stem), stem), bool(word[1])
+    present = {*sides.values()}
+    return {name: side for name, side in sides.items() if (side[0], not side[1]) in present}
 
 
 def _join_in_and_out(
@@ -83,29 +100,29 @@ def _join_in_and_out(
 
     The words do not decide, since they may be meant from the side of the home or of the grid.
     """
-    sides: dict[tuple[str, bool], Channel] = {}
-    for channel in columns:
-        name = channel.label.name
-        if (words := list(_IN_OR_OUT.finditer(name))) and fold_name(name) not in known:
-            word = words[-1]
-            stem = re.sub(r"[\[(]\s*[\])]", "", name[: word.start()] + name[word.end() :])
-            sides[" ".join(stem.split()).strip(" _-:./"), bool(word[1])] = channel
-    names: dict[str, str] = {}
-    for (stem, is_in), second in sides.items():
-        first = sides.get((stem, True))
-        if is_in or first is None or first.column == second.column:  # Cells name the meters.
-            continue
-        roles = {first.label.role, second.label.role}
-        if roles == {"import", "export"}:
-            names |= {first.column: stem, second.column: stem}
-        elif "" in roles:
-            drawn, fed_in = (second, first) if first.label.role == "export" else (first, second)
-            _, problem, advice = _unknown_direction(fed_in, [drawn, fed_in])
-            unclear = drawn if fed_in.label.role else fed_in
-            where = f"{unclear.file} column {unclear.column}"
-            diagnostics.errors.append(UnclearFlow(where, problem, advice))
+    candidates = [
+        channel
+        for channel in columns
+        if _IN_OR_OUT.search(channel.column) and not role_of(channel.column)
+        if fold_name(channel.label.name) not in known
+    ]
+    sides = find_in_and_out(channel.label.name for channel in candidates)
+    by_meter: dict[str, list[Channel]] = {}
+    for channel in candidates:
+        if channel.label.name in sides:
+            by_meter.setdefault(sides[channel.label.name][0], []).append(channel)
+    names: dict[int, str] = {}
+    for name, own in by_meter.items():
+        if {channel.label.role for channel in own} == {"import", "export"}:
+            names |= dict.fromkeys(map(id, own), name)
+        elif unclear := [channel for channel in own if not channel.label.role]:
+            is_reversed = any(
+                c.label.role == ("export" if sides[c.label.name][1] else "import") for c in own
+            )
+            fed_in = [c for c in unclear if sides[c.label.name][1] == is_reversed]
+            diagnostics.errors.append(UnclearFlow(*_unknown_direction(unclear[-1], own, fed_in)))
     return [
-        replace(c, label=replace(c.label, name=names[c.column])) if c.column in names else c
+        replace(c, label=replace(c.label, name=names[id(c)])) if id(c) in names else c
         for c in columns
     ]
 
@@ -234,11 +251,17 @@ def _with_owner(channel: Channel, siblings: Sequence[Channel], diagnostics: Diag
     return channel
 
 
-def _unknown_direction(channel: Channel, columns: Sequence[Channel]) -> tuple[str, str, str]:
-    """Return the place, the problem and the remedy of a column that may be a meter's feed-in."""
+def _unknown_direction(
+    channel: Channel, columns: Sequence[Channel], fed_in: Sequence[Channel] | None = None
+) -> tuple[str, str, str]:
+    """Return the place, the problem and the remedy of a column without a direction.
+
+    The remedy proposes the columns ``fed_in`` as the export; by default that is the column itself.
+    """
+    exports = {own.column for own in ([channel] if fed_in is None else fed_in)}
     headers = [own.column for own in columns]
     entries = ", ".join(
-        f'"{own.column}" = "{"export" if own is channel else "import"}"'
+        f'"{own.column}" = "{"export" if own.column in exports else "import"}"'
         for own in columns
         if not own.label.role
     )
