@@ -485,11 +485,12 @@ def test_a_command_holds_during_and_after_a_lower_event(linked, kind, during, ha
     street.run(70)
     vtn.publish(kind, 12.0, start_s, 60)
     vtn.events.reverse()  # The first event has priority.
-    street.run(130)
+    street.run(160)
     timeline = timeline_at(street.log.state, street.now_s)
     assert request_at(timeline, start_s + 600).limits_kw == during
+    assert 12 in request_at(timeline, command.end_s + 600).limits_kw
     vtn.events = vtn.events[1:]
-    street.run(130)
+    street.run(160)
     street.now_s = command.end_s - 120
     street.run(120)
     after = 20 if has_earlier_event else None

@@ -193,6 +193,11 @@ class OpenAdrService(Service):
             for end_s in (part.end_s for part in commands)
             if end_s > first_s and not _is_tighter(limits, known, end_s)
         }
+        due_s |= {  # Nor may an event end with a command that it has overridden.
+            part.end_s
+            for part in issued
+            if part.end_s > first_s and request_at(commands, part.end_s - period_s) is None
+        }
         for time_s in (first_s, *sorted(period_s * math.ceil(s / period_s) for s in due_s)):
             wanted = _keep_command(request_at(limits, time_s), request_at(issued, time_s))
             present, latest = request_at(known, time_s), request_at(earlier[::-1], time_s)
