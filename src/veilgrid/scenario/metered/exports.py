@@ -142,7 +142,8 @@ class _Converter:
             data = self._read(headers, diagnostics)
         except InputError as error:
             has_directions = any(isinstance(finding, UnclearFlow) for finding in error.findings)
-            has_directions &= not all(map(self._is_bus, grid.header[1:]))
+            buses = {*map(fold_name, self._cells_of("buses.csv", "bus"))}
+            has_directions &= not buses >= {fold_name(split_unit(h).text) for h in grid.header[1:]}
             if (
                 (grid.layout.signature or has_directions)
                 and not headers
@@ -183,13 +184,10 @@ class _Converter:
 
     def _is_plain(self, meter: Meter) -> bool:
         """Return whether a meter is one column of a prepared table, named after its member."""
-        if self._is_bus(meter.locations[1]):
+        if split_unit(meter.locations[1]).text in self._cells_of("buses.csv", "bus"):
             return True
         is_split = "export" in meter.directions or meter.generation_kwh is not None
         return meter.is_named and not is_split
-
-    def _is_bus(self, header: str) -> bool:
-        return split_unit(header).text in self._cells_of("buses.csv", "bus")
 
     def _cells_of(self, table: str, *columns: str) -> list[Any]:
         """Return the cell, or the tuple of cells, of each row of the table of buses or devices."""
