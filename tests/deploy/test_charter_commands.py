@@ -115,6 +115,7 @@ def test_an_invalid_change_is_not_proposed(community: ChangingCommunity) -> None
         ("set", "min_group_size=2"): "give 3 or more",
         ("set", "join_approvals=5"): "only 4 organisation",
         ("set", "zone=Europe/Rome"): "cannot change",
+        ("set", "scheme=masked"): "a community always uses sealed",
         ("set", "register=x"): "is not a rule",
         ("set", "hosted_members=nowhere"): "no customer's bus",
         ("set", "buy.source=https://example.org/secret"): "only the operator can read",

@@ -64,6 +64,8 @@ def with_rules(charter: Charter, values: Mapping[str, str]) -> Charter:
     """
     if fixed := [key for key in values if key in (*LOCAL_KEYS, "process", "format")]:
         raise InputError(Finding(key, "is not a rule") for key in fixed)
+    if values.get("scheme", "sealed") != "sealed":
+        raise InputError([Finding("scheme", "cannot change", "a community always uses sealed")])
     is_source = {key: key.partition(".")[0] in (*QUANTITIES, "retry_minutes") for key in values}
     rules = {key: text for key, text in values.items() if not is_source[key]}
     files = dict(charter.files)
