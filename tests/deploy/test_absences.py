@@ -12,6 +12,7 @@ import pytest
 from tests.deploy.test_serve import Owner, hosts, part, settings  # noqa: F401 - hosts is a fixture
 from tests.support.community import OPTIONS, PARTIES, Community
 from veilgrid.deploy.daily.ports import PlanningJob
+from veilgrid.deploy.day_files import last_plan, store_plan
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node.daily import _PlanningThreads
 from veilgrid.deploy.node.health import StatusRegistry, StatusServer, query_health
@@ -56,6 +57,33 @@ def test_a_site_that_falls_silent_midway_is_named(
         _, health = query_health(server.address)
     assert day.result["left_out"] == health["left_out"] == {"home": "it sent nothing"}
     assert "site home is left out of the plan: it sent nothing" in caplog.text
+
+
+@pytest.mark.parametrize("replan_from", ["", "12:00"])
+@pytest.mark.parametrize("is_joint", [False, True])
+def test_an_infeasible_run_replaces_a_standalone_plan_but_no_joint_plan(
+    hosts: dict[str, Path],  # noqa: F811
+    replan_from: str,
+    is_joint: bool,
+) -> None:
+    party = settings(hosts, "party-1")
+    site = replace(party, me=party.deployment.process[-1], planning_run=RUN)
+    assert site.me.role == "site"
+    earlier, alone = (
+        [{"site": "home", "fallback": not is_joint}],
+        [{"site": "new", "fallback": True}],
+    )
+    store_plan(site, earlier)
+    site = replace(site, planning_run=PlanningRun(0.0, RUN.day, replan_from))
+    day = DayRunner(site, replace(OPTIONS, out=None), StatusRegistry(site.node, "site"))
+    protocol = replace(part("day"), is_result=lambda _: True)
+    role = ProcessRole(protocol, read_plans=lambda: alone, buses=("grid", "home"))
+    public = {"status": "infeasible", "excluded": {}, "unmet": [[1, 7, 0.5], [1, 3, 0.5]]}
+    day._on_outcome(role, SiteOutcome({}, {}, {}, {}, {}, public))
+    stored = last_plan(site, RUN.day, PlanningRun(0.0, "2026-06-02"))
+    assert (stored, day.result["sites"]) == ((earlier, []) if is_joint else (alone, alone))
+    limit = "the lower voltage limit at bus home in 2 intervals (the first is interval 3)"
+    assert day.result["reason"] == f"no plan meets {limit}"
 
 
 def test_a_planning_run_outlives_a_restart_of_the_machine() -> None:

@@ -23,6 +23,7 @@ from tests.support.community import veilgrid
 from tests.support.forked_command import ForkedCommand
 from tests.support.free_ports import free_ports
 from tests.support.small_day import LIGHT, small_day, small_scenario
+from veilgrid.control.bid import standalone_plan
 from veilgrid.coordination.baselines import plan_central
 from veilgrid.deploy.day_files import plan_files
 from veilgrid.deploy.settings import read_settings
@@ -170,6 +171,8 @@ def test_four_parties_give_each_member_the_right_plan_despite_wrong_shares(
     detection = f"{ABORTED}: cheated: {FAILED_CHECKS[label]}"
     assert detection in run.logs["party-1"] + run.logs["party-3"]
     assert run.standbys() == {CORRUPT}
+    assert f"the day was planned without {CORRUPT}" in run.logs["party-1"]
+    assert "the day was planned without" not in honest.logs["party-1"]
 
     for node in run.honest_nodes:
         (result,), (expected,) = run.results(node), honest.results(node)
@@ -197,7 +200,6 @@ def test_four_parties_give_each_member_the_right_plan_despite_wrong_shares(
 
 
 def test_three_parties_give_no_member_a_joint_plan_after_wrong_shares(tmp_path: Path) -> None:
-    """A stand-alone schedule without a payment would be acceptable; a joint one is not."""
     run = plan_one_day(tmp_path, 3, "output")
     assert ALTERED in run.logs[CORRUPT]
     assert run.honest_nodes == ["operator", "party-1", "party-3", *SITE_PROCESSES]
@@ -209,4 +211,10 @@ def test_three_parties_give_no_member_a_joint_plan_after_wrong_shares(tmp_path: 
         assert CORRUPT in reason
         assert "planning has finished" not in log
         assert run.joint_plan_sites(node) == []
-        assert [result for result in run.results(node) if "certificate" in result] == []
+        (result,) = run.results(node)
+        assert (result["status"], "certificate" in result) == ("aborted", False)
+    day = small_day()
+    stored = {site["site"]: site for node in SITE_PROCESSES for site in run.stored_sites(node)}
+    for site in day.sites:
+        alone = standalone_plan(day, site)
+        np.testing.assert_allclose(stored[str(site.name)]["kept"]["x"], alone, atol=1e-6)

@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 from copy import copy
+from datetime import date, timedelta
 from html import unescape
 
 import numpy as np
@@ -311,6 +312,22 @@ def test_a_failed_replan_keeps_the_earlier_plan(community):
     view, text = show(community.anna, "member", NOW_S + 3 * DAY_S)
     assert view["plan"] is None
     assert "Your devices are under their own control" in text
+
+
+@pytest.mark.parametrize("status", ["infeasible", "aborted"])
+def test_a_member_learns_what_its_devices_do_after_a_failed_run(community, status):
+    reason = "no plan meets the lower voltage limit at bus a in 1 interval"
+    for day, notice in (
+        (TODAY, "Your devices follow the schedule below."),
+        (later := str(date.fromisoformat(TODAY) + timedelta(3)), f"plans alone ({reason})."),
+    ):
+        turn = PlanningRun(0.0, day, "12:00" * (day == TODAY))
+        community.store_result("anna-site", turn, status=status, reason=reason)
+        _, text = show(community.anna, "member", NOW_S + 3 * DAY_S * (day == later))
+        assert notice in text
+        assert "planned without you" not in text
+        assert "You are left out" not in text
+        assert "under their own control" not in text
 
 
 @pytest.mark.parametrize(

@@ -223,15 +223,23 @@ def store_plan(settings: Settings, sites: list[dict[str, Any]]) -> None:
 
 
 def store_standalone_plan(settings: Settings, sites: list[dict[str, Any]]) -> None:
-    """Store what the sites have planned alone, unless an earlier plan of that day still applies.
+    """Store what the sites have planned alone.
 
     Live control makes its own stand-alone schedule; without it, devices follow a stored plan.
     """
-    run = settings.planning_run
-    if settings.deployment.service_offset or (run and last_plan(settings, run.day, run)):
+    if settings.deployment.service_offset:
         mark_infeasible(settings)
     else:
         store_plan(settings, sites)
+
+
+def has_joint_plan(settings: Settings) -> bool:
+    """Return whether the latest stored plan for the day of this run is part of a joint plan."""
+    if (run := settings.planning_run) is None:
+        return False
+    run_ids = [run_id for run_id in settings.state.keys(PLANS) if run_id.startswith(run.day)]
+    sites = settings.state.load(PLANS, list[dict[str, Any]], run_ids[-1]) if run_ids else None
+    return any(not site.get("fallback") for site in sites or ())
 
 
 def plan_files(settings: Settings) -> dict[str, tuple[Path, Path]]:

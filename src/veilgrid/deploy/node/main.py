@@ -30,6 +30,7 @@ from veilgrid.deploy.daily.sources import (
 from veilgrid.deploy.daily.store import membership_changes, run_deployment, settings_for_run
 from veilgrid.deploy.day_files import (
     data_warnings,
+    has_joint_plan,
     mark_infeasible,
     snapshot_at_gate_closure,
     store_plan,
@@ -179,7 +180,7 @@ class DayRunner:
             if reason := _infeasibility(outcome, role.buses):
                 notice = f"there is no joint plan, so each site plans alone: {reason}"
                 if (run := self.settings.planning_run) and run.replan_from:
-                    notice = f"the re-plan has failed, so any earlier plan stays: {reason}"
+                    notice = f"the re-plan has failed, so any earlier joint plan stays: {reason}"
                 _log.warning("%s", notice)
                 warnings = self.status_registry.status.warnings
                 self.status_registry.update(warnings=tuple(dict.fromkeys((*warnings, notice))))
@@ -200,10 +201,12 @@ class DayRunner:
 
     def _write(self, role: ProcessRole, *, is_ended: bool) -> None:
         """Write the plan as soon as it is agreed on, and again if it has changed by the end."""
-        sites = role.read_plans() if is_ended else []
+        reason = _infeasibility(self._last_outcome, role.buses)
+        keeps_earlier_plan = bool(reason) and has_joint_plan(self.settings)
+        sites = role.read_plans() if is_ended and not keeps_earlier_plan else []
         plans = _published(sites)
         self.result = _result_json(self.settings, role.protocol.day, self._last_outcome, plans)
-        if reason := _infeasibility(self._last_outcome, role.buses):
+        if reason:
             self.result["reason"] = reason
         self.result |= _notices(self.status_registry)
         document = json.dumps(self.result, indent=1).encode() + b"\n"
@@ -212,7 +215,7 @@ class DayRunner:
         # Devices follow the stored plan, and the next day starts from its end.
         if is_usable_plan(self._last_outcome) or _status(self._last_outcome) == "iteration_limit":
             store_plan(self.settings, [site for site in sites if "kept" in site])
-        elif reason:
+        elif reason and not keeps_earlier_plan:
             store_standalone_plan(self.settings, sites)
         else:
             mark_infeasible(self.settings)
@@ -408,6 +411,13 @@ class Planner:
         self._registry.update(warnings=(*warnings, *data_warnings(settings)))
         if daily_inputs is not None and daily_inputs.no_joint_plan:
             return self._plan_alone(settings, run, folder, daily_inputs)
+        return self._plan_jointly(settings, request, folder, excluded)
+
+    def _plan_jointly(
+        self, settings: Settings, request: PlanRequest, folder: Path, excluded: dict[str, str]
+    ) -> PlanResult:
+        """Take part in a run. If it is aborted, the sites of a sealed day plan alone."""
+        run, daily_inputs = request.run, request.daily_inputs
         is_rehearsal = math.isinf(request.until_s)
         wait_s = self.options.wait_s if is_rehearsal else max(request.until_s - time.time(), 1.0)
         day = DayRunner(
@@ -419,7 +429,16 @@ class Planner:
             stop=self.stop,
             listener=self.listener,
         )
-        code = day.run()
+        try:
+            code = day.run()
+        except RunAborted as error:
+            sites = []
+            is_sealed_site = settings.me.role == "site" and settings.deployment.scheme == "sealed"
+            if is_sealed_site and not has_joint_plan(settings):
+                sites = standalone_site_plans(settings)
+                store_standalone_plan(settings, sites)
+            self._write_result(settings, run, folder, "aborted", error.reason, sites)
+            raise
         self.result = day.result
         if day.is_stopped:
             self.stop.set()

@@ -8,6 +8,7 @@ public keys. A *group* is the sites of one process. The *settlement agent* colle
 sites' payments, and runs in the operator's process.
 """
 
+import logging
 import time
 from collections.abc import Collection, Sequence
 from typing import Any
@@ -62,6 +63,8 @@ from veilgrid.sealed.site.settlement_agent import AgentRecord, SettlementAgent, 
 from veilgrid.sealed.site.site import SiteGroup
 from veilgrid.secret import SystemRandomness
 from veilgrid.signature import derive_decryption_key, derive_encryption_key
+
+_log = logging.getLogger("veilgrid.node")
 
 
 def _day_config(settings: Settings, inputs: SealedInputs, excluded: Collection[str]) -> DayConfig:
@@ -124,6 +127,12 @@ def build_sealed_role(settings: Settings, excluded: Collection[str] = ()) -> Pro
         if isinstance(outcome, SiteOutcome):
             site_outcomes.append(outcome)
         if isinstance(outcome, PartyOutcome) and outcome.standby:
+            if outcome.standby != (read_standby_party(settings) or day_config.parties[-1]):
+                _log.warning(
+                    "an attempt has failed, and the day was planned without %s, which may be "
+                    "absent or faulty; this is no proof against it",
+                    outcome.standby,
+                )
             write_standby_party(settings, outcome.standby)
         if is_site and ledger is not None:
             return isinstance(outcome, RecordingOutcome)

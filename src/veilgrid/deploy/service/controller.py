@@ -429,7 +429,7 @@ class Controller:
             (
                 "joint_plan",
                 members if day and not day.has_joint_plan else [],
-                "no joint plan meets today's limits, so live control starts from the site's own",
+                "today has no joint plan, so live control starts from the site's own",
             ),
             (
                 "forecast",
