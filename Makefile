@@ -90,6 +90,9 @@ year: $(READY)  ## simulate a community under faults for YEAR_DAYS=365 days from
 service-days: $(READY)  ## plan, control and bill six homes for SERVICE_DAYS=40 days on an accelerated clock (needs mosquitto)
 	$(BIN)/python -m tests.support.service_days $(or $(SERVICE_DAYS),40)
 
+street-days: $(READY)  ## compare the README's backtest with a simulated deployment over STREET_DAYS=28 days
+	$(BIN)/python -m tests.support.street_deployment $(or $(STREET_DAYS),28)
+
 flexibility: $(READY)  ## request the stated firm amount 500 times, with typical hardware and devices that fail
 	$(BIN)/python -m tests.support.flexibility_campaign
 
