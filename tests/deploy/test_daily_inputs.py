@@ -330,6 +330,25 @@ def test_below_the_smallest_group_each_site_plans_alone(community: Community) ->
     assert "the smallest group is 3" in planner.result["warnings"][-1]
 
 
+@pytest.mark.parametrize("is_disk_full", [False, True])
+def test_a_site_plans_alone_after_a_stalled_run_and_keeps_its_exit_code(
+    community: Community, monkeypatch: pytest.MonkeyPatch, is_disk_full: bool
+) -> None:
+    def fail(*_: object) -> None:
+        raise OSError("the disk is full")
+
+    request = community.close_gate(NEXT, ("operator", *PARTIES, *SITES))["anna-site"]
+    monkeypatch.setattr("veilgrid.deploy.node.main.DayRunner.run", lambda _: 5)
+    if is_disk_full:
+        monkeypatch.setattr("veilgrid.deploy.node.main.store_standalone_plan", fail)
+    planner = community.planner("anna-site")
+    result = planner.plan(request)
+    assert (result.code, result.is_final, planner.result["status"]) == (5, True, "aborted")
+    stored = community.settings("anna-site").state.load(PLANS, list, NEXT.run_id) or []
+    for sites in (stored, planner.result["sites"]):
+        assert [site["is_alone"] for site in sites] == ([] if is_disk_full else [True])
+
+
 def test_a_replan_has_the_group_of_the_first_plan_or_does_not_take_place(
     community: Community,
 ) -> None:

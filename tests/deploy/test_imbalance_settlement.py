@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from veilgrid.deploy import scaffold
-from veilgrid.deploy.day_files import snapshot_at_gate_closure, store_plan
+from veilgrid.deploy.day_files import plan_files, snapshot_at_gate_closure, store_plan
 from veilgrid.deploy.gate_closure import PlanningRun
 from veilgrid.deploy.node import imbalance_settlement
 from veilgrid.deploy.node.imbalance_settlement import settle_past_days, settling_in_background
@@ -86,6 +86,16 @@ def test_a_settlement_says_whether_it_is_owed(site, tmp_path, price, is_owed):
     result = json.loads(path.read_text())
     assert result["is_owed"] is is_owed
     assert ("total of its statement" in result["note"]) is not is_owed
+
+
+def test_nothing_is_owed_for_a_day_without_a_joint_plan(site, tmp_path):
+    write_readings(site, "readings_kwh.csv", lambda _: 300)
+    plan_path, _ = plan_files(site)[DAY]
+    entries = [entry | {"is_alone": True} for entry in json.loads(plan_path.read_text())]
+    store_plan(replace(site, planning_run=PlanningRun(0.0, DAY)), entries)
+    (path,) = settle_past_days(site, tmp_path)
+    result = json.loads(path.read_text())
+    assert (result["is_owed"], "no joint plan" in result["note"]) == (False, True)
 
 
 def test_readings_are_settled_while_the_process_is_busy(site, tmp_path, monkeypatch):

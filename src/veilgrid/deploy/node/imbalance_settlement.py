@@ -42,6 +42,7 @@ _PLAUSIBLE_FACTOR: Final = 20.0
 _OWED_NOTE: Final = (
     "A site owes its payment plus its deviation_payment; a negative sum is a credit."
 )
+_ALONE_NOTE: Final = "Nobody owes these amounts, because the day had no joint plan."
 _NOT_OWED_NOTE: Final = (
     "These amounts at shadow prices are for information only. This community bills at its "
     "community_price, so a member owes the total of its statement in the folder bills."
@@ -115,6 +116,8 @@ def settle_past_days(settings: Settings, out: Path) -> list[Path]:
         result = settle_day(scenario.day(), plan, metered, scenario.network.base_mva, price)
         result["is_owed"] = not settings.deployment.community_price
         result["note"] = _OWED_NOTE if result["is_owed"] else _NOT_OWED_NOTE
+        if any(entry.get("is_alone") for entry in plan):
+            result["is_owed"], result["note"] = False, _ALONE_NOTE
         result["remarks"] = [
             str(warning) for warning in merge_repeated_findings(diagnostics.warnings)
         ]

@@ -416,7 +416,7 @@ class Planner:
     def _plan_jointly(
         self, settings: Settings, request: PlanRequest, folder: Path, excluded: dict[str, str]
     ) -> PlanResult:
-        """Take part in a run. If it is aborted, the sites of a sealed day plan alone."""
+        """Take part in a run with the other processes."""
         run, daily_inputs = request.run, request.daily_inputs
         is_rehearsal = math.isinf(request.until_s)
         wait_s = self.options.wait_s if is_rehearsal else max(request.until_s - time.time(), 1.0)
@@ -432,20 +432,32 @@ class Planner:
         try:
             code = day.run()
         except RunAborted as error:
-            sites = []
-            is_sealed_site = settings.me.role == "site" and settings.deployment.scheme == "sealed"
-            if is_sealed_site and not has_joint_plan(settings):
-                sites = standalone_site_plans(settings)
-                store_standalone_plan(settings, sites)
-            self._write_result(settings, run, folder, "aborted", error.reason, sites)
+            self._recover_from_abort(settings, run, folder, error.reason)
             raise
         self.result = day.result
+        if code == RunAborted.exit_code and not day.result:  # For example, a party has stalled.
+            self._recover_from_abort(settings, run, folder, "the run has ended without a result")
         if day.is_stopped:
             self.stop.set()
         if code == EXIT_BUG and daily_inputs is not None and not is_rehearsal:
             # All parties have the same inputs. Their exit would stop the log, signals and bills.
             raise SetupError("planning has met a bug; trying again")
         return PlanResult(code, code not in (SetupError.exit_code, TransportError.exit_code))
+
+    def _recover_from_abort(
+        self, settings: Settings, run: PlanningRun, folder: Path, reason: str
+    ) -> None:
+        """Let the sites of a sealed day plan alone, and write the result of the aborted run."""
+        sites = []
+        try:
+            is_sealed_site = settings.me.role == "site" and settings.deployment.scheme == "sealed"
+            if is_sealed_site and not has_joint_plan(settings):
+                plans = standalone_site_plans(settings)
+                store_standalone_plan(settings, plans)
+                sites = plans
+        except (VeilgridError, OSError) as error:  # This must not hide the abort.
+            _log.error("%s: the sites cannot plan alone: %s", run.name, error)
+        self._write_result(settings, run, folder, "aborted", reason, sites)
 
     def _plan_alone(
         self, settings: Settings, run: PlanningRun, folder: Path, daily_inputs: DailyInputs

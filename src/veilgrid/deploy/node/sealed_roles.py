@@ -187,7 +187,7 @@ def _standalone_plans(inputs: SealedInputs) -> list[dict[str, Any]]:
         site_plan_json(
             site, inputs.standalone_plans[bus], base_mva, payment=None, cost_alone=costs[bus]
         )
-        | {"fallback": True}
+        | {"fallback": True, "is_alone": True}
         for bus, site in inputs.sites.items()
     ]
 
