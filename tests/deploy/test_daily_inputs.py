@@ -50,6 +50,7 @@ from veilgrid.deploy.node.role import session_name
 from veilgrid.deploy.node.sealed_roles import _day_config
 from veilgrid.deploy.service.envelopes import exchange_limits_at
 from veilgrid.deploy.state import DAILY_INPUTS, PLANS, MemoryDisk
+from veilgrid.errors import RunAborted
 from veilgrid.grid.lindistflow import linear_flows
 from veilgrid.runtime.driver import EXIT_BUG
 from veilgrid.scenario.folders import open_scenario
@@ -331,14 +332,17 @@ def test_below_the_smallest_group_each_site_plans_alone(community: Community) ->
 
 
 @pytest.mark.parametrize("is_disk_full", [False, True])
-def test_a_site_plans_alone_after_a_stalled_run_and_keeps_its_exit_code(
+def test_a_site_plans_alone_after_an_aborted_run_and_keeps_its_exit_code(
     community: Community, monkeypatch: pytest.MonkeyPatch, is_disk_full: bool
 ) -> None:
     def fail(*_: object) -> None:
         raise OSError("the disk is full")
 
+    def abort(_: object) -> int:
+        raise RunAborted("a check has failed")
+
     request = community.close_gate(NEXT, ("operator", *PARTIES, *SITES))["anna-site"]
-    monkeypatch.setattr("veilgrid.deploy.node.main.DayRunner.run", lambda _: 5)
+    monkeypatch.setattr("veilgrid.deploy.node.main.DayRunner.run", abort)
     if is_disk_full:
         monkeypatch.setattr("veilgrid.deploy.node.main.store_standalone_plan", fail)
     planner = community.planner("anna-site")
@@ -347,6 +351,12 @@ def test_a_site_plans_alone_after_a_stalled_run_and_keeps_its_exit_code(
     stored = community.settings("anna-site").state.load(PLANS, list, NEXT.run_id) or []
     for sites in (stored, planner.result["sites"]):
         assert [site["is_alone"] for site in sites] == ([] if is_disk_full else [True])
+    (path,) = (community.home / "anna" / "plans").glob("*/anna-site.json")
+    path.write_text("an earlier result")
+    joint = [{"site": "home-1", "fallback": False}]
+    community.settings("anna-site").state.save(PLANS, joint, NEXT.run_id)
+    assert planner.plan(request).code == 5
+    assert path.read_text() == "an earlier result"
 
 
 def test_a_replan_has_the_group_of_the_first_plan_or_does_not_take_place(

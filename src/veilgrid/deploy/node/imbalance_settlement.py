@@ -42,7 +42,7 @@ _PLAUSIBLE_FACTOR: Final = 20.0
 _OWED_NOTE: Final = (
     "A site owes its payment plus its deviation_payment; a negative sum is a credit."
 )
-_ALONE_NOTE: Final = "Nobody owes these amounts, because the day had no joint plan."
+_ALONE_NOTE: Final = "These sites got no joint plan, so they owe nothing for deviations."
 _NOT_OWED_NOTE: Final = (
     "These amounts at shadow prices are for information only. This community bills at its "
     "community_price, so a member owes the total of its statement in the folder bills."

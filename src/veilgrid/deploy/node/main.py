@@ -435,8 +435,6 @@ class Planner:
             self._recover_from_abort(settings, run, folder, error.reason)
             raise
         self.result = day.result
-        if code == RunAborted.exit_code and not day.result:  # For example, a party has stalled.
-            self._recover_from_abort(settings, run, folder, "the run has ended without a result")
         if day.is_stopped:
             self.stop.set()
         if code == EXIT_BUG and daily_inputs is not None and not is_rehearsal:
@@ -457,7 +455,8 @@ class Planner:
                 sites = plans
         except (VeilgridError, OSError) as error:  # This must not hide the abort.
             _log.error("%s: the sites cannot plan alone: %s", run.name, error)
-        self._write_result(settings, run, folder, "aborted", reason, sites)
+        if sites or not (folder / f"{settings.node}.json").exists():  # Keep an earlier result.
+            self._write_result(settings, run, folder, "aborted", reason, sites)
 
     def _plan_alone(
         self, settings: Settings, run: PlanningRun, folder: Path, daily_inputs: DailyInputs
