@@ -142,6 +142,29 @@ def conversion_factor(source: Unit, target: Unit, hours: float = 0.0) -> Decimal
     return None
 
 
+def price_factor(unit: str, currency: str) -> float:
+    """Return the factor that converts prices in a unit such as ``ct/kWh`` to currency/MWh.
+
+    A unit that names only the energy, such as ``/kWh``, is in the given currency.
+
+    Raises
+    ------
+    ValueError
+        If the text is no unit of a price, or names another currency or its subunit.
+    """
+    energy = unit.strip().removeprefix("/")
+    bare = unit_of(energy)
+    is_bare = bare is not None and bare.kind == "energy"
+    price = unit_of(f"{currency}/{energy}" if is_bare else unit)
+    if price is None or price.kind != "price":
+        raise ValueError(f'the price unit {unit!r} is unknown; set unit = "{currency}/kWh"')
+    factor = conversion_factor(price, Unit("price", Decimal(1), frozenset({currency.upper()})))
+    if factor is None:
+        named = " or ".join(sorted(price.currencies))
+        raise ValueError(f"the prices are in {named}, but the community uses {currency}")
+    return float(factor)
+
+
 @lru_cache(maxsize=1 << 12)
 def stem_and_unit(name: str) -> tuple[str, Unit | None]:
     """Split a header such as ``Capacity (kW)`` or ``p_max_mw`` into its stem and its unit."""
