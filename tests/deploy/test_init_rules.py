@@ -109,9 +109,22 @@ def test_a_warning_says_who_loses(run_init, price, fee, losers):
     assert losers in run_init("--community-price", price, "--network-fee", fee)[1][0]
 
 
+@pytest.mark.parametrize(
+    ("choice", "is_shared_only", "is_warned"),
+    [((), False, True), (("--shared-only",), True, False), (("--bill-grid-energy",), False, False)],
+)
+def test_grid_energy_is_billed_by_default_but_not_silently(
+    run_init, choice, is_shared_only, is_warned
+):
+    deployment, warnings = run_init("--community-price", "dynamic", *choice)
+    assert billing_rules(deployment)["shared_only"] == is_shared_only
+    assert any("pays for that twice" in warning for warning in warnings) == is_warned
+
+
 def test_rules_that_cannot_apply_are_rejected(run_init, tmp_path):
     (tmp_path / "table.csv").write_text("member,share\nhome-1,much\n")
     for options, problem in (
+        (("--bill-grid-energy",), "--bill-grid-energy: needs --community-price"),
         (("--key", "static"), "--key: needs --community-price"),
         (
             ("--scheme", "masked", "--community-price", "mean"),

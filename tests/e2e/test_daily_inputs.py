@@ -116,7 +116,9 @@ class DearPriceFeed(PriceFeed):
     price = 0.1  # At this price, the generator at `b` runs when it plans alone.
 
 
-@pytest.mark.parametrize("rules", [(), ("--community-price", "6 ct/kWh")], ids=["plans", "live"])
+@pytest.mark.parametrize(
+    "rules", [(), ("--community-price", "6 ct/kWh", "--shared-only")], ids=["plans", "live"]
+)
 def test_each_home_plans_alone_if_a_member_claims_more_than_the_network_carries(
     tmp_path: Path, rules: tuple[str, ...]
 ) -> None:

@@ -68,6 +68,13 @@ _MASKED_WARNING = (
     "`veilgrid help privacy`). "
     "Use --scheme sealed --parties 4 for that, or --scheme masked to confirm."
 )
+_GRID_ENERGY_WARNING = Finding(
+    "--shared-only",
+    "is not given, so the bills also charge for energy from the grid, and a member with its own "
+    "supplier pays for that twice",
+    "found the community with --shared-only, or confirm with --bill-grid-energy that the community "
+    "buys all its members' energy",
+)
 
 
 @click.command()
@@ -95,7 +102,10 @@ _MASKED_WARNING = (
 )
 @click.option("--workers", type=int, help="Number of third-party solvers. Default: 2 if masked.")
 @click.option(
-    "--host", default="127.0.0.1", help="Address on which the processes listen. Default: 127.0.0.1."
+    "--host",
+    default="127.0.0.1",
+    help="Address at which others reach the processes; behind a router, its public name or "
+    "address. Default: 127.0.0.1.",
 )
 @click.option(
     "--base-port",
@@ -225,9 +235,11 @@ _MASKED_WARNING = (
     help="Rule that allocates the feed-in to the members. Default: pro-rata.",
 )
 @click.option(
-    "--shared-only",
-    is_flag=True,
-    help="Bill only shared energy and fees; each member's supplier bills the rest.",
+    "--shared-only/--bill-grid-energy",
+    default=False,
+    help="Bill only shared energy and fees, if each member's own supplier bills the rest; or bill "
+    "grid energy too, if the community buys it for everybody. Default: grid energy too, with a "
+    "warning.",
 )
 @click.option(
     "--no-grid-energy-sharing",
@@ -349,6 +361,7 @@ def init(
     _reject_unused_options(context, has_daily_inputs=has_daily_inputs)
     services = _services(context, loaded, community_price, rules, requested)
     warnings += print_warnings(_price_warnings(loaded, services))
+    warnings += print_warnings(_unstated_choices(context))
     surcharge_per_kwh = parse_amount(surcharge, "--surcharge", loaded.currency, per_kwh=True)
     sources = inputs_text(prices, price_factor, surcharge_per_kwh, price_unit)
     optional = {"replans": replans or None, "join_approvals": join_approvals}
@@ -482,11 +495,17 @@ def _in_zone(scenario: Scenario, zone: str, is_chosen: bool) -> Scenario:
 def _given_options(context: click.Context) -> dict[str, str]:
     """Return the options on the command line, by the name of their parameter."""
     return {
-        parameter.name: parameter.opts[0]
+        parameter.name: _spelling(parameter, context.params[parameter.name])
         for parameter in context.command.params
         if parameter.name
         and context.get_parameter_source(parameter.name) == ParameterSource.COMMANDLINE
     }
+
+
+def _spelling(parameter: click.Parameter, value: object) -> str:
+    """Return the name of an option; for a pair of flags, that of the flag with this value."""
+    is_second_flag = bool(parameter.secondary_opts) and not value
+    return parameter.secondary_opts[0] if is_second_flag else parameter.opts[0]
 
 
 def _reject_unused_options(context: click.Context, *, has_daily_inputs: bool) -> None:
@@ -565,6 +584,12 @@ def _largest_power_kw(scenario: Scenario, customers: Collection[str]) -> float:
     models = (build_site_model(s, scenario.devices, base_mva) for s in sites if s.name in customers)
     powers_kw = [connection_kw(model, 1e3 * base_mva) for model in models]
     return math.ceil(min(max(powers_kw, default=CONNECTION_KW_MIN), POWER_LIMIT_KW))
+
+
+def _unstated_choices(context: click.Context) -> list[Finding]:
+    """Return a warning if it was not stated who bills energy from the grid."""
+    is_stated = "shared_only" in _given_options(context)
+    return [_GRID_ENERGY_WARNING] if context.params["community_price"] and not is_stated else []
 
 
 def _price_warnings(scenario: Scenario, services: dict[str, Any]) -> list[Finding]:
