@@ -32,7 +32,7 @@ from veilgrid.deploy.node.intraday_replan import elapsed_interval_count, fix_ela
 from veilgrid.deploy.node.main import Planner, RunOptions
 from veilgrid.deploy.node.role import site_plan_json
 from veilgrid.deploy.settings import DeploymentFile, Settings, read_settings
-from veilgrid.errors import InputError, SetupError
+from veilgrid.errors import InputError
 from veilgrid.grid.day import Day
 from veilgrid.grid.devices import Battery, HeatPump
 from veilgrid.grid.lindistflow import Limits
@@ -182,8 +182,6 @@ def test_a_failed_day_is_planned_again_when_all_increment_the_run_number(
     def plan(request: PlanRequest) -> PlanResult:
         planned.append((request.run.day, read_settings(owner.path).deployment.run))
         if len(planned) == 2:
-            with pytest.raises(SetupError, match="site-1 is running already"):
-                plan_daily(planner, registry, dict, None)
             planner.stop.set()
             return PlanResult()
         text = owner.deployment_path.read_text()

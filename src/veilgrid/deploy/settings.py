@@ -45,6 +45,7 @@ from veilgrid.deploy.state import Disk, StateStore
 from veilgrid.errors import ConfigError, Finding, InputError, SetupError
 from veilgrid.machine import NodeId
 from veilgrid.pki import Credentials
+from veilgrid.runtime.addresses import listening_address
 from veilgrid.runtime.audit_log import load_signer
 from veilgrid.runtime.transport import Peer
 from veilgrid.secret import Secret
@@ -137,7 +138,8 @@ class NodeFile(msgspec.Struct, frozen=True, kw_only=True):
     attestation
         The policy against which the evidence of other processes is checked.
     listen_host
-        The address to listen on, if it differs from the host that others dial.
+        The address to listen on. By default it is the host that others dial, or all addresses if
+        that is not an address of this computer, as behind a router.
     data
         For a site process of a sealed day: the scenario folder with its own devices and loads.
     software_root
@@ -252,7 +254,7 @@ class Settings:
     @property
     def listen_host(self) -> str:
         """The address to listen on."""
-        return self.file.listen_host or self.me.host
+        return self.file.listen_host or listening_address(self.me.host)
 
     @property
     def scenario(self) -> str:

@@ -16,8 +16,10 @@ from typing import TextIO
 import click
 
 from veilgrid.deploy.maintenance import background_maintenance, try_renewal
+from veilgrid.deploy.node.process_lock import process_lock
 from veilgrid.deploy.settings import COMMITTEE, Settings, read_settings
 from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.runtime.supervisor.lifeline import end_with_supervisor
 
 _STATE_TEXTS = {"ended": "planning has finished", "failed": "planning has failed"}
 _log = logging.getLogger("veilgrid.node")
@@ -75,6 +77,8 @@ def node(
     if health:
         return _health(settings.file.status, as_json)
     _log_to(sys.stderr if as_json else sys.stdout, settings.me.node)
+    end_with_supervisor()
+    click.get_current_context().with_resource(process_lock(settings))
     try_renewal(settings, time.time())
     if settings.deployment.scheme == COMMITTEE:
         return _run_committee(settings, wait_s, out, should_exit=once or as_json or rehearse > 0)

@@ -10,7 +10,7 @@ import logging
 import signal
 import threading
 import time
-from collections.abc import Callable, Iterator, Set
+from collections.abc import Callable, Set
 from functools import partial
 from typing import Final
 
@@ -31,14 +31,13 @@ from veilgrid.deploy.service.process import Context, ProcessMachine
 from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import SetupError, VeilgridError
-from veilgrid.files import PRIVATE_FOLDER, make_folder
 from veilgrid.machine import Compute, Computed, Effect, Event, NodeId
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.driver import run_guarded
 from veilgrid.runtime.link import LinkLimits, RunIdentity
 from veilgrid.runtime.listener import Listener
 from veilgrid.runtime.node import NodeProcess, until_fatal
-from veilgrid.runtime.posix import raise_file_limit, try_lock
+from veilgrid.runtime.posix import raise_file_limit
 
 _CHANNEL: Final = "services"
 _LINKS, _PORT = "service_links", "listening_port"
@@ -58,7 +57,7 @@ def plan_daily(
     Raises
     ------
     VeilgridError
-        The process runs already, or its files are invalid.
+        The files of the process are invalid.
     """
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: planner.stop.set())
@@ -68,27 +67,12 @@ def plan_daily(
         from veilgrid.coordination.storage_kernel import compile_storage_kernel
 
         compile_storage_kernel()
-    with _locked(settings), settling_in_background(planner.read_settings, planner.output_folder):
+    with settling_in_background(planner.read_settings, planner.output_folder):
         if settings.deployment.daily_inputs_port:
             with serve_changes(settings, partial(status.set_warning, "edited_files")):
                 return _LogDriver(planner, status, render, rehearsal).run()
         with running_services(settings, planner.output_folder(settings), render, status):
             return _plan_from_own_files(planner, rehearsal)
-
-
-@contextlib.contextmanager
-def _locked(settings: Settings) -> Iterator[None]:
-    """Keep a second copy of the process from starting; two parties would contradict each other."""
-    path = settings.state_folder / "lock"
-    try:
-        make_folder(path.parent, mode=PRIVATE_FOLDER)
-        file = path.open("ab")
-    except OSError as error:
-        raise SetupError(f"{path} cannot be written ({error.strerror})") from None
-    with file:
-        if not try_lock(file.fileno()):
-            raise SetupError(f"{path.parent} is in use; {settings.node} is running already")
-        yield
 
 
 def _plan_from_own_files(planner: Planner, rehearsal: Rehearsal | None) -> int:

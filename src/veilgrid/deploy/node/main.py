@@ -42,7 +42,7 @@ from veilgrid.deploy.node.health import StatusRegistry
 from veilgrid.deploy.node.role import ProcessRole
 from veilgrid.deploy.node.role_wiring import build_process_role
 from veilgrid.deploy.node.sealed_roles import standalone_site_plans
-from veilgrid.deploy.node.serve import ServeOptions, serve
+from veilgrid.deploy.node.serve import ServeOptions, journal_path, serve
 from veilgrid.deploy.settings import INPUTS_FILE, Settings
 from veilgrid.errors import (
     InputError,
@@ -94,6 +94,16 @@ class RunOptions:
     out: Path | None
 
 
+class _EndedRun(msgspec.Struct, frozen=True):
+    """The keys of a result file that say which run has ended, and how."""
+
+    day: str
+    status: str
+    ac_check: dict[str, Any] | None = None
+    warnings: tuple[str, ...] = ()
+    left_out: dict[str, str] = {}
+
+
 @dataclass(slots=True)
 class DayRunner:
     """One process's part in one planning run; it logs and writes the outcome.
@@ -131,6 +141,8 @@ class DayRunner:
             The run has ended without a result.
         """
         role = build_process_role(self.settings, self.excluded)
+        if (code := self._adopt_restored_result(role.protocol.day)) is not None:
+            return code
         ended = [False]
 
         async def main() -> int:
@@ -165,6 +177,29 @@ class DayRunner:
             _log.warning("stopped before planning had finished")
         self._write(role, is_ended=ended[0])
         return 0 if ended[0] and is_usable_plan(self._last_outcome) else 1
+
+    def _adopt_restored_result(self, day: str) -> int | None:
+        """Return the exit code of a daily run that has a result here but no journal; else None.
+
+        A backup has no journals. Without its journal, a process cannot decrypt the outputs of the
+        run again, so taking part once more would replace its plan by an empty one.
+        """
+        settings, folder = self.settings, self.options.out
+        if settings.planning_run is None or folder is None or journal_path(settings, day).exists():
+            return None
+        try:
+            content = (folder / f"{settings.node}.json").read_bytes()
+            stored = msgspec.json.decode(content, type=_EndedRun)
+        except (FileNotFoundError, msgspec.DecodeError):
+            return None
+        if stored.day != day:  # Another run of that day has written it.
+            return None
+        _log.info("%s has been planned before the restore, and its result stays", day)
+        self.result = json.loads(content)
+        self.status_registry.update(warnings=stored.warnings, left_out=stored.left_out)
+        self.status_registry.record_day_end(is_planned=True)
+        has_passed = stored.ac_check is None or stored.ac_check.get("passed")
+        return 0 if stored.status in ("converged", "closed") and has_passed else 1
 
     def _on_outcome(self, role: ProcessRole, outcome: Any) -> None:
         protocol = role.protocol

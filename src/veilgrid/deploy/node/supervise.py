@@ -6,9 +6,10 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any
 
 from veilgrid.deploy.maintenance import try_renewal
+from veilgrid.deploy.node.process_lock import check_not_running
 from veilgrid.deploy.preflight import check_files
 from veilgrid.deploy.settings import (
     COMMITTEE,
@@ -19,8 +20,7 @@ from veilgrid.deploy.settings import (
 )
 from veilgrid.errors import SetupError
 from veilgrid.runtime.supervisor.lifecycle import Launched, Supervisor, spawn_python
-
-_SHUTDOWN_TIMEOUT_S: Final = 20.0
+from veilgrid.runtime.supervisor.lifeline import SHUTDOWN_TIMEOUT_S, lifeline
 
 
 def is_deployment(path: Path) -> bool:
@@ -42,6 +42,7 @@ def run_host(folder: Path, options: Sequence[str], log: Callable[[str], None]) -
     """Supervise the processes of this host until all have ended, or until SIGTERM or SIGINT.
 
     Crashed processes are restarted any number of times. SIGHUP is forwarded to all processes.
+    If the supervisor is killed, they stop by themselves.
 
     Parameters
     ----------
@@ -60,17 +61,25 @@ def run_host(folder: Path, options: Sequence[str], log: Callable[[str], None]) -
     Raises
     ------
     SetupError
-        Files are missing or invalid. The error lists all of them, and no process has been started.
+        Files are missing or invalid, or processes are running already. The error lists all of them,
+        and no process has been started.
     """
     files = local_node_files(folder)
     _check_all_files(files)
+    with lifeline() as spawn_options:
+        return _supervise(files, partial(_launch_node, options, spawn_options), log)
+
+
+def _supervise(
+    files: Sequence[Path], launch: Callable[[Path], Launched], log: Callable[[str], None]
+) -> int:
     signals: list[int] = []
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, lambda number, _: signals.append(number))
     supervisor = Supervisor(restarts_max=None, on_exit=lambda process_exit: log(str(process_exit)))
     try:
         for path in files:
-            supervisor.start(path.stem, partial(_launch_node, path, options))
+            supervisor.start(path.stem, partial(launch, path))
         while supervisor.wait_until(lambda: bool(signals), math.inf):
             if signals.pop(0) != signal.SIGHUP:
                 return 0
@@ -79,7 +88,7 @@ def run_host(folder: Path, options: Sequence[str], log: Callable[[str], None]) -
             process_exit.code for path in files if (process_exit := supervisor.exit_of(path.stem))
         )
     finally:
-        supervisor.stop(lambda: supervisor.send_signal(signal.SIGTERM), _SHUTDOWN_TIMEOUT_S)
+        supervisor.stop(lambda: supervisor.send_signal(signal.SIGTERM), SHUTDOWN_TIMEOUT_S)
         supervisor.close()
 
 
@@ -88,6 +97,7 @@ def _check_all_files(files: Sequence[Path]) -> None:
     for path in files:
         try:
             settings = read_settings(path)
+            check_not_running(settings)
             try_renewal(settings, time.time())
             check_files(settings, time.time())
         except SetupError as error:
@@ -96,6 +106,6 @@ def _check_all_files(files: Sequence[Path]) -> None:
         raise SetupError("\n".join(problems))
 
 
-def _launch_node(path: Path, options: Sequence[str]) -> Launched:
+def _launch_node(options: Sequence[str], spawn_options: dict[str, Any], path: Path) -> Launched:
     arguments = ["-m", "veilgrid", "node", str(path), *options]
-    return Launched(spawn_python(arguments, start_new_session=True))
+    return Launched(spawn_python(arguments, start_new_session=True, **spawn_options))
