@@ -17,6 +17,9 @@ When a net is read, the table is renamed with a leading underscore, so that conv
 SUPPORTED_ELEMENTS = ("gen", "sgen", "ext_grid")
 """The element tables whose costs a scenario can represent."""
 
+OMITTED_COEFFICIENTS = ("cp0_eur", "cq0_eur", "cq1_eur_per_mvar", "cq2_eur_per_mvar2")
+"""The columns of ``poly_cost`` for constant costs and for the cost of reactive power."""
+
 
 @dataclass(frozen=True, slots=True)
 class MarginalCost:
@@ -66,10 +69,11 @@ def read_costs(net: Any, default_cost: float | None, diagnostics: Diagnostics) -
                 costs.by_element[element] = MarginalCost(
                     linear, 2.0 * number_in(row, "cp2_eur_per_mw2", 0.0)
                 )
-                if number_in(row, "cq1_eur_per_mvar", 0.0) or number_in(
-                    row, "cq2_eur_per_mvar2", 0.0
-                ):
-                    unused.append(f"{name} for reactive power")
+                unused += [
+                    f"{column} in {name}"
+                    for column in OMITTED_COEFFICIENTS
+                    if number_in(row, column, 0.0)
+                ]
             else:
                 segments = np.array(row["points"], dtype=np.float64).reshape(-1, 3)
                 costs.by_element[element] = MarginalCost(_mean_slope(segments))

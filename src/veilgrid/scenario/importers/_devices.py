@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import numpy as np
@@ -12,6 +12,13 @@ from veilgrid.grid.network import BusId, Floats
 from veilgrid.scenario.importers._circuit import active_elements, element_label, number_in
 from veilgrid.scenario.importers._costs import CostTable, MarginalCost
 from veilgrid.scenario.importers._network import ImportedNetwork, is_slack
+from veilgrid.scenario.importers._opf import (
+    ACTIVE_LIMITS,
+    is_dispatched,
+    is_prepared_for_opf,
+    omitted_columns,
+    stated_limit,
+)
 from veilgrid.tables.reader import Diagnostics, format_names
 
 Profiles = Mapping[tuple[str, str], Mapping[int, Floats]]
@@ -27,11 +34,8 @@ KIND_PREFIXES = {
 }
 """Prefixes of the types and names of static generators. Short ones must match a whole word."""
 
-NO_LIMIT_MW = 1e4
-"""Powers of at least this value mean "no limit"."""
 
-
-def kind_of(row: dict[str, Any]) -> str:
+def kind_of(row: dict[str, Any], default: str = "pv") -> str:
     """Classify an element as ``pv``, ``wind`` or ``generator`` by its type or else its name."""
     for column in ("type", "name"):
         text = row.get(column)
@@ -43,7 +47,7 @@ def kind_of(row: dict[str, Any]) -> str:
                 for prefix in prefixes
             ):
                 return kind
-    return "pv"
+    return default
 
 
 SIMPLIFICATIONS = {
@@ -84,6 +88,7 @@ class ElementConverter:
         shape = (len(self.row_of), interval_count)
         self.load_p_mw, self.load_q_mvar = np.zeros(shape), np.zeros(shape)
         self.warnings: dict[tuple[str, str], list[str]] = {}
+        self.is_prepared_for_opf = is_prepared_for_opf(net)
 
     def build_devices(self, costs: CostTable) -> list[Device]:
         """Build the generators and batteries, and add all consumption to the loads."""
@@ -94,6 +99,7 @@ class ElementConverter:
             *((table, self._convert_static_generator) for table in ("sgen", "asymmetric_sgen")),
             ("gen", self._convert_generator),
             ("storage", self._convert_storage),
+            ("ext_grid", self._convert_external_grid),
         ):
             for index, row in active_elements(self.net, table):
                 bus = self.imported.bus_of.get(int(row["bus"]))
@@ -101,7 +107,11 @@ class ElementConverter:
                     continue
                 if table in SIMPLIFICATIONS:
                     self._warn(table, SIMPLIFICATIONS[table], index, row)
-                devices += build(_Element(table, index, row, bus), costs)
+                element = _Element(table, index, row, bus)
+                devices += build(element, costs)
+                if omitted := omitted_columns(table, row, element.imported):
+                    problem = f"not imported from the optimal power flow: {', '.join(omitted)}"
+                    self._warn(table, problem, index, row)
         devices += self._add_residual_power()
         for (table, problem), names in self.warnings.items():
             self.diagnostics.add_warning(f"table {table}", f"{format_names(names)}: {problem}")
@@ -183,7 +193,11 @@ class ElementConverter:
         return self._add_consumption(element, active_mw, reactive)
 
     def _convert_static_generator(self, element: "_Element", costs: CostTable) -> list[Device]:
-        """Build a static generator: by its forecast, or dispatchable if it has a price."""
+        """Build a static generator: by its limits if it is controllable, else by its forecast."""
+        has_profile = element.index in self.profiles.get((element.table, "p_mw"), {})
+        is_controllable = is_dispatched(element.table, element.row)
+        if is_controllable and not has_profile and element.active_range_mw() is not None:
+            return self._convert_controllable_static_generator(element, costs)
         power, kind = self._power(element, "p_mw"), kind_of(element.row)
         reactive = self._power(element, "q_mvar")
         if max(power.max(), element.stated_power("p_mw")) <= 0.0:
@@ -201,6 +215,10 @@ class ElementConverter:
         if kind == "generator":
             problem = "has no cost, so it follows its profile as a device of kind pv"
             self._warn(element.table, problem, element.index, element.row)
+        if self.is_prepared_for_opf and not is_controllable:
+            problem = "is not controllable in the net, but a plan may curtail it"
+            self._warn(element.table, problem, element.index, element.row)
+        element.imported.add("controllable")
         build = Wind if kind == "wind" else Photovoltaic
         rating = max(number_in(element.row, "sn_mva", 0.0), element.stated_power("p_mw"), high)
         linear, quadratic = (0.0, 0.0) if cost is None else (cost.linear, cost.quadratic)
@@ -215,9 +233,33 @@ class ElementConverter:
             )
         ]
 
+    def _convert_controllable_static_generator(
+        self, element: "_Element", costs: CostTable
+    ) -> list[Device]:
+        """Build a device that produces within the limits of the optimal power flow."""
+        self.load_q_mvar[self.row_of[element.bus]] -= self._power(element, "q_mvar")
+        kind = kind_of(element.row, default="generator")
+        generator = self._build_controllable(element, f"generator{element.index}", costs)
+        if kind == "generator" or generator.p_min_mw > 0.0:
+            return [generator]
+        build = Wind if kind == "wind" else Photovoltaic
+        return [
+            build(
+                name=f"{kind}{element.index}",
+                bus=element.bus,
+                available_mw=np.full(self.interval_count, generator.p_max_mw),
+                p_max_mw=generator.p_max_mw,
+                cost_linear=generator.cost_linear,
+                cost_quadratic=generator.cost_quadratic,
+            )
+        ]
+
     def _convert_generator(self, element: "_Element", costs: CostTable) -> list[Device]:
         """Build a generator with the reactive power that it has in the net."""
         if is_slack(element.row):
+            if (element.table, element.index) in costs.by_element:
+                problem = "is the slack, whose cost is not imported; the tariff applies"
+                self._warn(element.table, problem, element.index, element.row)
             return []
         self._warn(
             element.table,
@@ -226,20 +268,49 @@ class ElementConverter:
             element.row,
         )
         self.load_q_mvar[self.row_of[element.bus]] -= self._power(element, "q_mvar")
+        name = f"gen{element.index}"
+        cost = costs.of("gen", element.index)
+        # pandapower marks every generator as controllable by default, so only a cost shows intent.
+        is_controllable = cost is not None and is_dispatched(element.table, element.row)
+        if is_controllable and element.active_range_mw() is not None:
+            return [self._build_controllable(element, name, costs)]
         power = float(self._power(element, "p_mw")[0])
         if power < 0.0:
             return self._add_consumption(
                 element, np.full(self.interval_count, -power), np.zeros(self.interval_count)
             )
-        high = number_in(element.row, "max_p_mw", power)
-        low = max(number_in(element.row, "min_p_mw", 0.0), 0.0)
-        name = f"gen{element.index}"
-        high = high if 0.0 < high < NO_LIMIT_MW else power
-        return [
-            self._build_dispatchable(
-                element, name, low, high, power, costs.of("gen", element.index)
-            )
-        ]
+        low = power
+        if is_controllable:
+            low = max(number_in(element.row, "min_p_mw", 0.0), 0.0)
+        return [self._build_dispatchable(element, name, low, power, power, cost)]
+
+    def _convert_external_grid(self, element: "_Element", costs: CostTable) -> list[Device]:
+        """Build nothing, because the external grid is the substation with its tariff."""
+        cost = costs.by_element.get((element.table, element.index))
+        if cost is not None and cost.quadratic:
+            problem = "cp2_eur_per_mw2 is not imported, because a tariff is linear"
+            self._warn(element.table, problem, element.index, element.row)
+        return []
+
+    def _build_controllable(self, element: "_Element", name: str, costs: CostTable) -> Generator:
+        """Build a generator with the range of active power that the optimal power flow has."""
+        low, high = element.active_range_mw() or (0.0, 0.0)
+        element.imported.update(("controllable", "max_p_mw"))
+        if low >= 0.0:
+            element.imported.add("min_p_mw")
+        cost = costs.of(element.table, element.index)
+        if cost is None:
+            cost = MarginalCost(0.0)
+            problem = "is controllable and has no cost in the net, so its energy is free"
+            self._warn(element.table, problem, element.index, element.row)
+        return Generator(
+            name=name,
+            bus=element.bus,
+            p_min_mw=min(max(low, 0.0), high),
+            p_max_mw=high,
+            cost_linear=cost.linear,
+            cost_quadratic=cost.quadratic,
+        )
 
     def _build_dispatchable(
         self,
@@ -275,12 +346,26 @@ class ElementConverter:
         efficiency = number_in(row, "efficiency_percent", 100.0)
         efficiency = efficiency if efficiency <= 1.0 else efficiency / 100.0
         self.load_q_mvar[self.row_of[element.bus]] += self._power(element, "q_mvar")
+        charge_max_mw = max(number_in(row, "max_p_mw", 0.0), 0.0) or rating
+        discharge_max_mw = max(-number_in(row, "min_p_mw", 0.0), 0.0) or rating
+        if is_dispatched(element.table, row):
+            element.imported.add("controllable")
+            low, high = (stated_limit(row, column) for column in ACTIVE_LIMITS)
+            if high is not None and high >= 0.0:
+                charge_max_mw = high
+                element.imported.add("max_p_mw")
+            if low is not None and low <= 0.0:
+                discharge_max_mw = abs(low)
+                element.imported.add("min_p_mw")
+        elif self.is_prepared_for_opf:
+            problem = "is not controllable in the net, but a plan dispatches it"
+            self._warn(element.table, problem, element.index, row)
         return [
             Battery(
                 name=f"battery{element.index}",
                 bus=element.bus,
-                charge_max_mw=max(number_in(row, "max_p_mw", 0.0), 0.0) or rating,
-                discharge_max_mw=max(-number_in(row, "min_p_mw", 0.0), 0.0) or rating,
+                charge_max_mw=charge_max_mw,
+                discharge_max_mw=discharge_max_mw,
                 energy_max_mwh=energy,
                 energy_initial_mwh=initial_fraction * energy,
                 energy_final_min_mwh=initial_fraction * energy,
@@ -292,12 +377,23 @@ class ElementConverter:
 
 @dataclass(frozen=True, slots=True)
 class _Element:
-    """An element of a net and its bus in the scenario."""
+    """An element of a net and its bus in the scenario.
+
+    ``imported`` collects the columns of the optimal power flow that its device represents.
+    """
 
     table: str
     index: int
     row: dict[str, Any]
     bus: BusId
+    imported: set[str] = field(default_factory=set)
+
+    def active_range_mw(self) -> tuple[float, float] | None:
+        """Return the limits of generation, or ``None`` without a positive upper limit."""
+        low, high = (stated_limit(self.row, column) for column in ACTIVE_LIMITS)
+        if high is None or high <= 0.0:
+            return None
+        return low or 0.0, high
 
     def stated_power(self, column: str) -> float:
         """Return a power as stated in the element's table, multiplied by its scaling."""
