@@ -61,7 +61,7 @@ _SUMMARIES = {
     "audit": "Measure how much of a site's data each role can recover.",
     "report": "Render the report of an earlier run again.",
     "new": "Create a scenario: an example, or one from meter files.",
-    "import": "Import a scenario from SimBench or pandapower.",
+    "import": "Import a scenario from SimBench, pandapower or PAchain.",
     "aggregate": "Compute a private aggregate of meter readings (MPC).",
     "committee": "Set up and query a service for private aggregates.",
     "send": "Send a meter reading or a market order to an MPC committee.",

@@ -1,4 +1,4 @@
-"""``veilgrid import``: convert a SimBench or pandapower network into a scenario folder.
+"""``veilgrid import``: convert SimBench, pandapower or PAchain data into scenario folders.
 
 A scenario's ``remarks`` are warnings, and a `Finding` is one error or warning with its location.
 """
@@ -7,6 +7,7 @@ import json
 import sys
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ import click
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.errors import Finding, InputError, VeilgridError
 from veilgrid.scenario.folders import save_scenario
+from veilgrid.scenario.importers import pachain as pachain_format
 from veilgrid.scenario.importers.pandapower import ImportOptions, all_from_pandapower, read_net
 from veilgrid.scenario.importers.profiles import read_profiles
 from veilgrid.scenario.importers.simbench import days_in_range, from_simbench, open_simbench
@@ -25,7 +27,7 @@ Command = Callable[..., None]
 
 @click.group(name="import")
 def import_() -> None:
-    """Import a scenario from SimBench or pandapower."""
+    """Import a scenario from SimBench, pandapower or PAchain."""
 
 
 def _shared_options(command: Command) -> Command:
@@ -74,7 +76,7 @@ def simbench(
         count = days or (1 if last_day is None else days_in_range(day, last_day))
         return [from_simbench(open_simbench(code), day, day_count=count, options=settings)]
 
-    _import_and_save(build, options["out"], as_json)
+    _import_and_save(build, partial(_output_folder, options["out"]), as_json)
 
 
 @import_.command()
@@ -118,7 +120,31 @@ def pandapower(
             for scenario in scenarios
         ]
 
-    _import_and_save(build, options["out"], as_json)
+    _import_and_save(build, partial(_output_folder, options["out"]), as_json)
+
+
+@import_.command()
+@click.argument("folder", type=click.Path(path_type=Path))
+@click.option(
+    "--out",
+    type=click.Path(path_type=Path),
+    default=".",
+    help="Folder that receives one new scenario for each day. Default: the current folder.",
+)
+@click.option("--seed", type=int, help="Ignored: this command uses no randomness.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+def pachain(folder: Path, out: Path, seed: int | None, as_json: bool) -> None:  # noqa: ARG001
+    """Import the seven days of Sun et al. 2024 from FOLDER, a copy of the authors' repository.
+
+    The repository is sqinghan/PAchain on GitHub. It has no licence, so veilgrid does not ship its
+    data. `veilgrid study trilemma --days` compares the days with the published results.
+    """
+
+    def build() -> list[Scenario]:
+        names = [name for name in pachain_format.FILES if (folder / name).is_file()]
+        return pachain_format.from_pachain({name: _read_bytes(folder / name) for name in names})
+
+    _import_and_save(build, lambda scenario, _number: out / scenario.name, as_json)
 
 
 def _read_bytes(file: Path) -> bytes:
@@ -139,18 +165,18 @@ def _import_settings(name: str, options: dict[str, Any]) -> ImportOptions:
     return ImportOptions(name=name, currency=options["currency"], buy=buy, sell=sell)
 
 
-def _import_and_save(build: Callable[[], list[Scenario]], out: Path | None, as_json: bool) -> None:
+def _import_and_save(
+    build: Callable[[], list[Scenario]], folder_of: Callable[[Scenario, int], Path], as_json: bool
+) -> None:
     """Import the scenarios, write a folder for each, and warn about simplifications.
 
-    Several scenarios go into sibling folders: ``out-1``, ``out-2`` and so on. An error ends the
-    program with its own exit code.
+    ``folder_of`` receives a scenario and its number, which is 0 if there is no other. An error ends
+    the program with its own exit code.
     """
     try:
         scenarios = build()
         folders = [
-            save_scenario(
-                scenario, _output_folder(scenario, out, number if len(scenarios) > 1 else 0)
-            )
+            save_scenario(scenario, folder_of(scenario, number if len(scenarios) > 1 else 0))
             for number, scenario in enumerate(scenarios, start=1)
         ]
     except VeilgridError as error:
@@ -184,8 +210,8 @@ def _import_and_save(build: Callable[[], list[Scenario]], out: Path | None, as_j
         click.echo(f"next: veilgrid {command} {folder}", err=True)
 
 
-def _output_folder(scenario: Scenario, out: Path | None, number: int) -> Path:
-    """Return a scenario's folder; ``number`` > 0 if it is one of several."""
+def _output_folder(out: Path | None, scenario: Scenario, number: int) -> Path:
+    """Return a scenario's folder. Several go into siblings: ``out-1``, ``out-2`` and so on."""
     if out is None:
         return Path(scenario.name)
     return out.with_name(f"{out.name}-{number}") if number else out
