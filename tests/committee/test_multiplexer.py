@@ -9,14 +9,9 @@ import pytest
 from tests.committee.test_service import readings
 from tests.support.standing_committee import COORDINATOR, Played, parties_of, signer_of
 from veilgrid.committee import party
-from veilgrid.committee.config import (
-    MultiQueryFile,
-    NamedQuery,
-    SourceEntry,
-    build_query_configs,
-    split_queries,
-)
+from veilgrid.committee.config import build_query_configs
 from veilgrid.committee.config_checks import check_committee
+from veilgrid.committee.definition import MultiQueryFile, NamedQuery, SourceEntry, split_queries
 from veilgrid.committee.messages import LivenessCheck, PublishedResult
 from veilgrid.committee.multiplexer import (
     QueryMessage,
@@ -25,7 +20,7 @@ from veilgrid.committee.multiplexer import (
     retain_per_query,
     select_records,
 )
-from veilgrid.committee.reputation import ReputationsUpdated
+from veilgrid.committee.state import StateUpdated
 from veilgrid.errors import ConfigError
 from veilgrid.machine import (
     START,
@@ -103,7 +98,7 @@ class Speaking:
     def handle(self, event: Event) -> list[Effect]:  # noqa: ARG002
         return [
             Send(ALL_PARTIES[0], LivenessCheck(1)),
-            Persist(ReputationsUpdated(2)),
+            Persist(StateUpdated(2)),
             SetTimer("later", 3),
         ]
 
@@ -113,14 +108,14 @@ def test_a_single_query_keeps_its_earlier_message_and_journal_format() -> None:
     only = QueryMultiplexer({"": Speaking()}).handle(TimerFired(START))
     assert only == [
         Send(ALL_PARTIES[0], LivenessCheck(1)),
-        Persist(ReputationsUpdated(2)),
+        Persist(StateUpdated(2)),
         SetTimer("/later", 3),
     ]
     assert QueryMultiplexer({"": Speaking()}).handle(TimerFired("/later")) == only
     wrapped = QueryMultiplexer({"load": Speaking()}).handle(TimerFired(START))
     assert wrapped[:2] == [
         Send(ALL_PARTIES[0], QueryMessage("load", LivenessCheck(1))),
-        Persist(QueryRecord("load", ReputationsUpdated(2))),
+        Persist(QueryRecord("load", StateUpdated(2))),
     ]
     assert (
         QueryMultiplexer({"load": Speaking()}).handle(
@@ -133,18 +128,18 @@ def test_a_single_query_keeps_its_earlier_message_and_journal_format() -> None:
 def test_a_journal_keeps_the_records_of_each_query() -> None:
     """The records of one query are never read by another."""
     records = [
-        QueryRecord("a", ReputationsUpdated(1)),
-        QueryRecord("b", ReputationsUpdated(5)),
-        QueryRecord("a", ReputationsUpdated(2)),
-        ReputationsUpdated(9),
+        QueryRecord("a", StateUpdated(1)),
+        QueryRecord("b", StateUpdated(5)),
+        QueryRecord("a", StateUpdated(2)),
+        StateUpdated(9),
     ]
     retained = retain_per_query(("a", "b"), party.records_to_retain)(records)
     assert retained == [
-        QueryRecord("a", ReputationsUpdated(2)),
-        QueryRecord("b", ReputationsUpdated(5)),
+        QueryRecord("a", StateUpdated(2)),
+        QueryRecord("b", StateUpdated(5)),
     ]
-    assert select_records("a", retained) == [ReputationsUpdated(2)]
-    assert select_records("", records) == [ReputationsUpdated(9)]
+    assert select_records("a", retained) == [StateUpdated(2)]
+    assert select_records("", records) == [StateUpdated(9)]
 
 
 def test_errors_of_all_queries_are_reported_together() -> None:

@@ -17,12 +17,12 @@ from tests.support.standing_committee import (
     parties_of,
     signer_of,
 )
-from veilgrid.analytics.reputation.update import compute_reliabilities
+from veilgrid.analytics.reputation.update import compute_reliabilities, decode_reputations
 from veilgrid.analytics.reputation.weights import Reputation, ReputationSettings, compute_weights
 from veilgrid.committee.config import QueryConfig
 from veilgrid.committee.dp_budget import NUMBERS_PER_DAY, RoundCharged
 from veilgrid.committee.messages import IntervalEnded, PublishedResult, ResultRequested, RoundTime
-from veilgrid.committee.reputation import ReputationsUpdated, decode_reputations
+from veilgrid.committee.state import StateUpdated
 from veilgrid.machine import (
     START,
     Decide,
@@ -309,7 +309,7 @@ def test_weights_follow_past_behaviour_even_if_a_party_was_offline() -> None:
 def test_reputations_cannot_be_rolled_back() -> None:
     """A party that knows a later result rejects an earlier or a missing one."""
     agreed = agreed_on("weighted-mean", COUNT, 3, learns=True)
-    party = parties_of(agreed)[agreed.mpc_parameters.parties[0]]([ReputationsUpdated(5)])
+    party = parties_of(agreed)[agreed.mpc_parameters.parties[0]]([StateUpdated(5)])
     party.handle(Received(COORDINATOR, RoundTime(6, 60)))
     call = RoundCall(
         agreed.mpc_parameters.committee, 6, 0, [1, 2, 3], agreed.mpc_parameters.degree, []

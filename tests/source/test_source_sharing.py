@@ -8,9 +8,10 @@ import numpy as np
 import pytest
 from nacl.public import PrivateKey
 
-from veilgrid.analytics.aggregate.query import Source, plan_round
+from veilgrid.analytics.aggregate.query import AggregateSpec, Source, plan_round
 from veilgrid.analytics.reputation.weights import ReputationSettings
-from veilgrid.committee.config import QueryConfig, SingleQueryFile, SourceEntry
+from veilgrid.committee.config import QueryConfig
+from veilgrid.committee.definition import SingleQueryFile, SourceEntry
 from veilgrid.machine import NodeId
 from veilgrid.mpc.inputs import registered_keys
 from veilgrid.mpc.session.messages import CommitteeTerms
@@ -43,7 +44,7 @@ def agreed(function: str, *, baseline: float | None = None) -> QueryConfig:
 def test_a_reading_is_written_as_the_plan_writes_it(function: str, baseline: float | None) -> None:
     """This includes a reading out of bounds, which must fail only in the parties' validation."""
     committee = agreed(function, baseline=baseline)
-    question = committee.file.aggregate_spec()
+    question = AggregateSpec(function=function)
     listed = [
         Source(one.name, one.tier, one.lower, one.upper, one.baseline)
         for one in committee.file.source

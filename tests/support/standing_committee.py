@@ -4,8 +4,9 @@ import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from veilgrid.committee.config import QueryConfig, SingleQueryFile, SourceEntry
+from veilgrid.committee.config import QueryConfig
 from veilgrid.committee.coordinator import CommitteeCoordinator
+from veilgrid.committee.definition import SingleQueryFile, SourceEntry
 from veilgrid.committee.messages import (
     IntervalEnded,
     RoundFinished,

@@ -6,18 +6,17 @@ function. A :class:`Query` adds what is needed to repeat it in every interval.
 """
 
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 
-from veilgrid.analytics.aggregate.query import AggregateEstimate
-from veilgrid.analytics.reputation.weights import Reputation
+import numpy as np
+
 from veilgrid.errors import invariant
 from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Program
 from veilgrid.mpc.inputs.batch import BulkBatch, BulkMailbox, receive_batch
 from veilgrid.mpc.inputs.gateways import GatewayMailbox
-from veilgrid.mpc.inputs.layout import Layout
-
-Reputations = Mapping[str, Reputation]
-"""The reputation of each source, by name."""
+from veilgrid.mpc.inputs.layout import Layout, Number
+from veilgrid.source.messages import Encoding, ReadingEncoding
 
 REJECTION_REASONS: Final = {
     "invalid": "the value is not within its bounds (found by the check on shares)",
@@ -63,47 +62,88 @@ def build_program(round_: QueryRound, mailbox: Mailbox) -> Program:
     return program
 
 
-class Query(Protocol):
-    """A repeatable query: the encoding of its inputs, its rounds and the decoding of their output.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RoundContext:
+    """The identity of a round, and the state that the query kept from the one before.
 
     Attributes
     ----------
-    scale
-        Fixed-point units per unit of a reading.
-    edges
-        Histogram bin edges in fixed-point units; empty if the query uses no histogram.
-    warnings
-        Warnings to show before anything is computed.
+    session, number
+        The round's identifier and sequence number.
+    time_s : Unix time
+        The end of the interval that it covers.
+    state
+        The fields ``Query.state_keys`` of the last signed result, which are equal at all parties.
+    retained
+        This party's shares from the round of that result; see :mod:`veilgrid.mpc.session.retained`.
     """
 
-    scale: float
-    edges: tuple[int, ...]
-    warnings: list[str]
+    session: bytes = b""
+    number: int = 0
+    time_s: int = 0
+    state: Mapping[str, Any] = field(default_factory=dict)
+    retained: bytes = field(default=b"", repr=False)
+
+
+class Query(Protocol):
+    """A repeatable query: the encoding of its inputs, its rounds and the decoding of their output.
+
+    A round's output is a mapping whose key ``flags`` holds the reasons for rejected inputs.
+    """
+
+    @property
+    def warnings(self) -> list[str]:
+        """Warnings to show before anything is computed."""
+        ...
 
     @property
     def layout(self) -> Layout:
-        """Return the layout of the vector that every source sends."""
+        """The layout of the vector that every source sends."""
         ...
 
-    def typical_reading(self, row: int) -> float:
-        """Return the value by which a source normalises its reading; 1 if it does not."""
+    @property
+    def state_keys(self) -> tuple[str, ...]:
+        """The fields of a signed result that the next round receives as its state."""
         ...
 
-    def next_round(self, reputations: Reputations, session: bytes, /) -> QueryRound:
-        """Return the round to run, given the sources' reputations and the round's identifier."""
+    @property
+    def releases(self) -> int | None:
+        """The number of results that share a day's privacy budget; None if there is no noise."""
         ...
 
-    def decode_result(
-        self, result: Mapping[str, Any], reputations: Reputations
-    ) -> tuple[AggregateEstimate | None, dict[str, Any]]:
-        """Decode the program's output.
-
-        Returns
-        -------
-        estimate
-            The value to compare with the rating of a transformer or line; None if the query has no
-            such value.
-        fields
-            The JSON fields that the committee service signs.
-        """
+    def encoding(self, row: int, /) -> Encoding:
+        """Return how a source turns its reading or order into a vector of the layout."""
         ...
+
+    def next_round(self, context: RoundContext, /) -> QueryRound:
+        """Return the round to run."""
+        ...
+
+    def decode_result(self, result: Mapping[str, Any], context: RoundContext, /) -> dict[str, Any]:
+        """Return the JSON fields of a round's output, which the committee service signs."""
+        ...
+
+
+def reading_encoding(
+    layout: Layout, row: int, scale: float, edges: tuple[int, ...] = (), divisor: float = 1.0
+) -> ReadingEncoding:
+    """Return one source's encoding of a layout that has the number ``value``.
+
+    Parameters
+    ----------
+    layout, row
+        The layout of all sources, and the index of this one.
+    scale
+        Fixed-point units per unit of a reading.
+    edges
+        Histogram bin edges in fixed-point units; empty if the layout has no histogram.
+    divisor
+        The value by which the source first divides its reading.
+    """
+    parts = layout.for_rows(np.array([row])).parts
+    numbers = {part.name: part for part in parts if isinstance(part, Number)}
+    weights = {name: tuple(part.weights()[0].tolist()) for name, part in numbers.items()}
+    lower = int(np.atleast_1d(numbers["value"].lower)[0])
+    return ReadingEncoding(
+        scale, divisor, lower, weights["value"], edges, weights.get("offset", ())
+    )

@@ -14,26 +14,18 @@ from typing import Final
 import numpy as np
 
 from veilgrid.analytics.reputation.weights import TIERS
-from veilgrid.committee.config import (
-    CAPACITY,
+from veilgrid.committee.config import KINDS, kind_of
+from veilgrid.committee.daily_releases import DAY_S
+from veilgrid.committee.definition import (
     FORMAT,
-    MARKET,
     MultiQueryFile,
     QueryDefinition,
     SingleQueryFile,
     SourceEntry,
     split_queries,
 )
-from veilgrid.committee.daily_releases import DAY_S
-from veilgrid.errors import ConfigError, Finding, InputError
+from veilgrid.errors import ConfigError, Finding
 
-_FUNCTION_KEYS: Final = {
-    CAPACITY: ("scenarios", "chances", "step"),
-    MARKET: ("price_lower", "price_upper", "price_step", "rule"),
-}
-"""The keys that apply to only one function."""
-_AGGREGATE_KEYS: Final = ("level", "trim", "rating", "epsilon", "delta", "learns")
-_UNWEIGHTED: Final = ("sum", "mean", "variance")
 _HEX_KEY: Final = re.compile("([0-9a-f]{64})?")
 """The key of an invitation, which is empty while a committee is being set up."""
 _NAME: Final = re.compile("[A-Za-z0-9][A-Za-z0-9_-]{0,39}")
@@ -92,74 +84,12 @@ def _check_query(file: SingleQueryFile, where: str) -> Iterator[Finding]:
             yield Finding(
                 f"{where}, key {key}", f"does not apply to {file.function}", "leave it out"
             )
-    if file.function == CAPACITY:
-        yield from _check_capacity(file, where)
-    elif file.function == MARKET:
-        yield from _check_market(file, where)
-    else:
-        yield from _check_aggregate(file, where)
+    yield from kind_of(file.function).check(file, where)
 
 
 def applies_to(key: str, function: str) -> bool:
     """Return whether a key of a query applies to a function."""
-    if key == "hold_s":
-        return function != MARKET  # An order's one-time pad can hide only one allocation.
-    if key in _AGGREGATE_KEYS:
-        return function not in _FUNCTION_KEYS
-    return all(key not in keys or function == owner for owner, keys in _FUNCTION_KEYS.items())
-
-
-def _check_aggregate(file: SingleQueryFile, where: str) -> Iterator[Finding]:
-    if file.rating is not None and not file.rating > 0:
-        yield Finding(f"{where}, key rating", f"is {file.rating:g}, must be above 0")
-    if file.on_request and file.epsilon is not None:
-        problem = "is not offered with epsilon: noise is planned for the intervals of a day"
-        yield Finding(f"{where}, key on_request", problem, "leave one out")
-    if file.learns and file.epsilon is not None:
-        yield Finding(f"{where}, key learns", "is not offered with epsilon", "leave one out")
-    if file.learns and file.function in _UNWEIGHTED:
-        problem = f"all sources weigh the same in a {file.function}"
-        yield Finding(f"{where}, key learns", problem, "ask for weighted-mean or trimmed-mean")
-    try:
-        file.aggregate_spec()
-    except InputError as error:
-        for finding in error.findings:
-            location = f"{where}, key {finding.where.removeprefix('--')}"
-            yield Finding(location, finding.problem, finding.advice)
-
-
-def _check_capacity(file: SingleQueryFile, where: str) -> Iterator[Finding]:
-    from veilgrid.analytics.capacity.program import SCENARIO_COUNT_MAX
-
-    if not 0.5 <= file.confidence <= 0.9999:
-        yield Finding(f"{where}, key confidence", f"is {file.confidence:g}", "0.5 … 0.9999")
-    if file.step is not None and not file.step > 0:
-        yield Finding(f"{where}, key step", f"is {file.step:g}", "above 0")
-    probabilities, count = file.chances, len(file.chances)
-    if not 1 <= count <= SCENARIO_COUNT_MAX or count != len(file.scenarios):
-        problem = f"has {count} numbers for {len(file.scenarios)} scenarios"
-        yield Finding(f"{where}, key chances", problem, f"one each, at most {SCENARIO_COUNT_MAX}")
-    elif min(probabilities) < 0 or abs(sum(probabilities) - 1) > 1e-9:
-        yield Finding(
-            f"{where}, key chances", f"add up to {sum(probabilities):g}", "they must sum to 1"
-        )
-    for source in file.source:
-        are_probabilities = all(0 <= probability <= 1 for probability in source.failure)
-        if len(source.failure) != count or not are_probabilities:
-            advice = "give one probability for each scenario"
-            yield Finding(f"{where}, {source.name[:40]}, key failure", "is invalid", advice)
-
-
-def _check_market(file: SingleQueryFile, where: str) -> Iterator[Finding]:
-    lower, upper, step = file.price_lower or 0.0, file.price_upper, file.price_step
-    for key, value in (("price_upper", upper), ("price_step", step)):
-        if value is None:
-            yield Finding(f"{where}, key {key}", "is missing")
-    if upper is not None and not upper > lower:
-        problem = f"is {upper:g}, the lowest price is {lower:g}"
-        yield Finding(f"{where}, key price_upper", problem, "give a higher price")
-    if step is not None and not step > 0:
-        yield Finding(f"{where}, key price_step", f"is {step:g}", "above 0")
+    return key in kind_of(function).keys or all(key not in kind.keys for kind in KINDS)
 
 
 def _check_sources(sources: Sequence[SourceEntry], where: str) -> Iterator[Finding]:

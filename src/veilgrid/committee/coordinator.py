@@ -600,7 +600,7 @@ class CommitteeCoordinator:
         line = msgspec.json.encode(wire.SignedResult(msgspec.Raw(signed.result), signatures))
         published = PublishedResult(signed.number, line)
         retained: list[Effect] = []
-        if self._config.file.learns:  # Parties reject older results, so this one must be persisted.
+        if self._config.query.state_keys:  # Parties reject older results, so this one is persisted.
             self._last_result, retained = line, [Persist(published)]
         return [
             *retained,

@@ -13,7 +13,6 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.analytics.dp.aggregate import NoisyAggregateQuery
 from veilgrid.analytics.query import Query
 from veilgrid.committee.daily_releases import DAY_S
 
@@ -40,7 +39,7 @@ class DayBudget:
     """
 
     def __init__(self, query: Query, records: Iterable[object]) -> None:
-        self._releases = query.releases if isinstance(query, NoisyAggregateQuery) else None
+        self._releases = query.releases
         self._charged = {record for record in records if isinstance(record, RoundCharged)}
 
     def first_number(self, time_s: int) -> int:

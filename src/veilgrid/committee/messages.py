@@ -8,7 +8,7 @@ request that waits for a response.
 import msgspec
 
 from veilgrid.committee.dp_budget import RoundCharged
-from veilgrid.committee.reputation import ReputationsUpdated
+from veilgrid.committee.state import StateUpdated
 from veilgrid.mpc.inputs.registered_keys import Registration
 from veilgrid.mpc.session import messages
 from veilgrid.mpc.session.coordinator import RoundCalled, RoundConcluded
@@ -123,7 +123,7 @@ Message = (
     | PartyResult
     | PublishedResult
 )
-PartyRecord = messages.Record | SourceKeys | RoundCharged | ReputationsUpdated
+PartyRecord = messages.Record | SourceKeys | RoundCharged | StateUpdated
 CoordinatorRecord = RoundCalled | RoundConcluded | SourceKeys | RoundCharged | PublishedResult
 
 

@@ -8,10 +8,9 @@ An *invitation* is the credential file with which a source registers its own key
 *seeds* from which its input shares are expanded.
 
 The party is a state machine without I/O: it returns effects, of which ``Decide`` hands an outcome
-to the surrounding process. In a signed result, ``question`` is the query's name, ``standings``
-holds the reputations (if ``learns`` is set), and ``renewed`` the hashes of new messages. A round of
-the kind ``refused`` reveals nothing, as when too few readings are valid, and its result gives the
-reason under ``withheld``.
+to the surrounding process. In a signed result, ``question`` is the query's name and ``renewed``
+holds the hashes of new messages. A round of the kind ``refused`` reveals nothing, as when too few
+readings are valid, and its result gives the reason under ``withheld``.
 """
 
 import json
@@ -20,9 +19,7 @@ from typing import Any, Final
 
 import msgspec
 
-from veilgrid.analytics.aggregate.rating_check import check_rating
-from veilgrid.analytics.query import REJECTION_REASONS, Reputations, build_program
-from veilgrid.analytics.reputation.update import encode_reputations
+from veilgrid.analytics.query import REJECTION_REASONS, RoundContext, build_program
 from veilgrid.committee.config import QueryConfig
 from veilgrid.committee.dp_budget import DayBudget, recent_charges
 from veilgrid.committee.held_readings import HeldMailbox
@@ -38,10 +35,10 @@ from veilgrid.committee.messages import (
     RoundTime,
     SourceKeys,
 )
-from veilgrid.committee.reputation import ReputationState, ReputationsUpdated
+from veilgrid.committee.state import PartyGroup, QueryState, StateUpdated
 from veilgrid.errors import invariant
 from veilgrid.machine import Decide, Effect, Event, NodeId, Persist, Received, Send
-from veilgrid.mpc import Mailbox, Program
+from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Program, run_concurrently
 from veilgrid.mpc.inputs.client import EnrolledClient
 from veilgrid.mpc.inputs.registered_keys import KeyedMailbox, PartyKeys, admit
 from veilgrid.mpc.messages import RoundMessage, Submission
@@ -54,6 +51,7 @@ from veilgrid.mpc.session.messages import (
     RoundEnded,
     RoundEntered,
 )
+from veilgrid.mpc.session.retained import RETAINED
 from veilgrid.mpc.session.run_local import RoundTimeouts
 from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import SupportsSigning, verify
@@ -73,9 +71,6 @@ _SERVICE_MESSAGES: Final = (
     PartyResult,
 )
 """Message types outside any round, which are accepted only from the coordinator."""
-
-PartyGroup = tuple[tuple[int, ...], int]
-"""The indices of the parties that compute together, and the degree."""
 
 
 class CommitteeParty:
@@ -114,13 +109,15 @@ class CommitteeParty:
         )
         self.party_index = config.mpc_parameters.parties.index(me) + 1
         self._round_times: dict[int, RoundTime] = {}
-        self._reputation_state = ReputationState(self._is_signed, records)
-        self._round_reputations: Reputations = {}
+        self._state = QueryState(config, self._is_signed, records)
+        self._context = RoundContext()
+        self._round_number = 0
         self._now_s: int | None = None
         self._budget = DayBudget(config.query, records)
         self._group: PartyGroup = ((), 0)
+        self._entered_group = self._group
         self._held: dict[PartyGroup, HeldMailbox] = {}
-        self._previous_session, self._round_time_s = b"", 0
+        self._previous_session = b""
         self._enrolled: dict[str, bytes] = {}
         self._registrations: dict[tuple[PartyGroup, str], SourceKeys] = {}
         self._source_keys: dict[PartyGroup, dict[str, PartyKeys]] = {}
@@ -171,7 +168,7 @@ class CommitteeParty:
                         Decide(IntervalFailed(self._time_s(call.number), rejection, is_final=False))
                     ]
                 self._group = tuple(call.members), call.degree
-                self._round_time_s = self._time_s(call.number)
+                self._round_number = call.number
             case Received(sender, Submission() | InputsSent() as message) if (
                 self._config.file.hold_s
             ):
@@ -184,10 +181,12 @@ class CommitteeParty:
             effects.append(effect)
             match effect:
                 case Persist(RoundEntered() as entered):
-                    self._round_reputations = self._reputation_state.reputations
                     effects.append(self._announce_participation(entered))
                 case Decide(Outcome() as outcome):
-                    effects += self._sign_result(outcome)
+                    # The result precedes the verdict, on which the coordinator may start the next
+                    # round at once. That round then builds on this one's state.
+                    *earlier, verdict, decision = effects
+                    effects = [*earlier, *self._sign_result(outcome), verdict, decision]
         return effects
 
     # -- sources ----------------------------------------------------------------------------------
@@ -299,9 +298,7 @@ class CommitteeParty:
             member_count, len(mpc_parameters.parties), mpc_parameters.degree
         ):
             return f"{member_count} parties are too few to account for the privacy budget"
-        return (
-            self._reputation_state.adopt(round_time.last_result) if self._config.file.learns else ""
-        )
+        return self._state.adopt(round_time.last_result) if self._config.query.state_keys else ""
 
     def _time_s(self, number: int) -> int:
         """Return the end of the interval of a round; 0 if it is not known."""
@@ -325,7 +322,7 @@ class CommitteeParty:
         if hold_s is None:
             return KeyedMailbox(*arguments)
         mailbox = HeldMailbox(
-            *arguments, previous=previous, time_s=self._round_time_s, hold_s=hold_s
+            *arguments, previous=previous, time_s=self._time_s(self._round_number), hold_s=hold_s
         )
         self._held, self._previous_session = (
             {self._group: mailbox},
@@ -334,8 +331,21 @@ class CommitteeParty:
         return mailbox
 
     def _create_program(self, mailbox: Mailbox) -> Program:
-        round_ = self._config.query.next_round(self._reputation_state.reputations, mailbox.session)
-        return build_program(round_, mailbox)
+        number = self._round_number
+        time_s = self._time_s(number)
+        self._context = self._state.context(mailbox.session, number, time_s, self._group)
+        self._entered_group = self._group
+        program = build_program(self._config.query.next_round(self._context), mailbox)
+        # The coordinator could give each party another time or state.
+        public = msgspec.msgpack.encode((time_s, self._state.round_number))
+        if not self._config.query.state_keys:
+            return program
+
+        def compare_and_run(mpc: Engine) -> MpcCoroutine[Any]:
+            _, output = yield from run_concurrently(mpc.check_same_public(public), program(mpc))
+            return output
+
+        return compare_and_run
 
     def _announce_participation(self, entered: RoundEntered) -> Send:
         members, degree = self._group
@@ -351,10 +361,10 @@ class CommitteeParty:
         message_hashes = [
             digest for mailbox in self._held.values() for digest in mailbox.message_hashes()
         ]
-        time_s = self._time_s(outcome.number)
-        result = encode_result(
-            self._config, outcome, time_s, self._round_reputations, message_hashes
-        )
+        is_finished = outcome.kind == "finished"
+        retained = outcome.result.get(RETAINED, b"") if is_finished else self._context.retained
+        self._state.retain(outcome.number, self._entered_group, retained)
+        result = encode_result(self._config, outcome, self._context, message_hashes)
         signature = self._signer.sign(wire.RESULT_DOMAIN, result)
         summary, _ = result_page.paginate(result)
         summary_signature = (
@@ -370,8 +380,8 @@ class CommitteeParty:
         if not self._is_signed(published.line):
             return []
         effects: list[Effect] = []
-        if self._config.file.learns and not self._reputation_state.adopt(published.line):
-            effects = [Persist(ReputationsUpdated(self._reputation_state.round_number))]
+        if self._config.query.state_keys and not self._state.adopt(published.line):
+            effects = [Persist(StateUpdated(self._state.round_number))]
         return [*effects, Decide(published)]
 
     def _is_signed(self, encoded: bytes) -> bool:
@@ -387,7 +397,7 @@ class CommitteeParty:
 def records_to_retain(records: Sequence[PartyRecord]) -> list[PartyRecord]:
     """Return the journal records that a party needs after a restart."""
     rounds = [record for record in records if isinstance(record, RoundEntered | RoundEnded)]
-    reputation_updates = [record for record in records if isinstance(record, ReputationsUpdated)]
+    state_updates = [record for record in records if isinstance(record, StateUpdated)]
     last = max(
         (k for k, record in enumerate(rounds) if isinstance(record, RoundEntered)), default=0
     )
@@ -399,7 +409,7 @@ def records_to_retain(records: Sequence[PartyRecord]) -> list[PartyRecord]:
     return [
         *registrations.values(),
         *recent_charges(records),
-        *reputation_updates[-1:],
+        *state_updates[-1:],
         *rounds[last:],
     ]
 
@@ -407,8 +417,7 @@ def records_to_retain(records: Sequence[PartyRecord]) -> list[PartyRecord]:
 def encode_result(
     config: QueryConfig,
     outcome: Outcome,
-    time_s: int,
-    reputations: Reputations,
+    context: RoundContext,
     message_hashes: Sequence[str],
 ) -> bytes:
     """Return the JSON object that every party of a round signs; it is the same at all of them."""
@@ -417,7 +426,7 @@ def encode_result(
         "committee": config.committee,
         **({"question": config.query_name} if config.query_name else {}),
         "round": outcome.number,
-        "time": time_s,
+        "time": context.time_s,
         "every": file.every_s,
         "function": file.function,
         "value": None,
@@ -427,9 +436,8 @@ def encode_result(
     }
     if outcome.kind == "refused":
         reason, _, _ = outcome.reason.partition(";")  # The rest is advice for one-shot commands.
-        reputation_fields = {"standings": encode_reputations(reputations)} if file.learns else {}
-        return json.dumps({**payload, **reputation_fields, "withheld": reason}).encode()
-    estimate, details = config.query.decode_result(outcome.result, reputations)
+        return json.dumps({**payload, **context.state, "withheld": reason}).encode()
+    details = config.query.decode_result(outcome.result, context)
     flags = outcome.result["flags"]
     rejected = [
         {"source": name, "reason": _describe_rejection(flags[name])}
@@ -437,8 +445,6 @@ def encode_result(
         if name in flags
     ]
     payload |= {"confidence": file.confidence, **details, "rejected": rejected}
-    if file.rating is not None and estimate is not None:
-        payload |= check_rating(estimate, file.rating)
     return json.dumps(payload).encode()
 
 

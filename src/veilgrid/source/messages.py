@@ -80,6 +80,9 @@ class OrderEncoding(msgspec.Struct, frozen=True):
     digits: int
 
 
+Encoding = ReadingEncoding | OrderEncoding
+
+
 class RoundAnnouncement(msgspec.Struct, frozen=True):
     """The announcement that a round accepts readings.
 
@@ -257,7 +260,7 @@ def scope_of(
     committee: str,
     members: tuple[int, ...],
     degree: int,
-    encoding: ReadingEncoding | OrderEncoding | None,
+    encoding: Encoding | None,
 ) -> bytes:
     """Return the scope to which a registration is bound.
 

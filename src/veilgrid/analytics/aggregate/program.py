@@ -9,7 +9,6 @@ from functools import cached_property
 from typing import Any
 
 from veilgrid.analytics.aggregate.query import (
-    AggregateEstimate,
     AggregateSpec,
     RoundPlan,
     Source,
@@ -17,10 +16,12 @@ from veilgrid.analytics.aggregate.query import (
     decode_estimate,
     plan_round,
 )
-from veilgrid.analytics.query import Reputations
+from veilgrid.analytics.aggregate.rating_check import check_rating
+from veilgrid.analytics.query import RoundContext, reading_encoding
 from veilgrid.analytics.reputation.update import (
     compute_reliabilities,
     decode_behaviours,
+    decode_reputations,
     encode_reputations,
     update_reputations,
 )
@@ -28,6 +29,7 @@ from veilgrid.analytics.reputation.weights import ReputationSettings
 from veilgrid.mpc import Engine, MpcCoroutine
 from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.layout import Layout
+from veilgrid.source.messages import ReadingEncoding
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -93,7 +95,8 @@ class AggregateQuery:
             reputation_settings=reputation_settings or ReputationSettings(),
         )
         self._plan = self._round.plan()
-        self.scale = self._plan.scale
+        self.state_keys = ("standings",) if spec.tracks_reputation else ()
+        self.releases = None
         self.warnings: list[str] = []
         edges = self._plan.edges
         self.edges: tuple[int, ...] = () if edges is None else tuple(edges.tolist())
@@ -103,30 +106,35 @@ class AggregateQuery:
         """Return the layout of the vector that every source sends."""
         return self._plan.layout
 
-    def typical_reading(self, row: int) -> float:
-        """Return the value by which a source divides its reading; 1 unless ratios are averaged."""
-        return (
-            1.0 if self._plan.typical_readings is None else float(self._plan.typical_readings[row])
-        )
+    def encoding(self, row: int) -> ReadingEncoding:
+        """Return the encoding of a source's reading."""
+        typical = self._plan.typical_readings
+        divisor = 1.0 if typical is None else float(typical[row])
+        return reading_encoding(self.layout, row, self._plan.scale, self.edges, divisor)
 
-    def next_round(self, reputations: Reputations, _session: bytes = b"") -> AggregateRound:
+    def next_round(self, context: RoundContext) -> AggregateRound:
         """Return the public parameters of a round, with reliabilities from the reputations."""
         if not self._round.spec.tracks_reputation:
             return self._round
         initial = [source.reliability for source in self._round.sources]
         current = compute_reliabilities(
-            self._plan.names, reputations, self._round.reputation_settings, initial
+            self._plan.names,
+            decode_reputations(context.state),
+            self._round.reputation_settings,
+            initial,
         )
         return replace(self._round, reliabilities=tuple(current))
 
-    def decode_result(
-        self, result: Mapping[str, Any], reputations: Reputations
-    ) -> tuple[AggregateEstimate, dict[str, Any]]:
-        """Return the estimate and its JSON fields, with updated reputations if they are tracked."""
-        estimate = decode_estimate(self.next_round(reputations).plan(), result)
+    def decode_result(self, result: Mapping[str, Any], context: RoundContext) -> dict[str, Any]:
+        """Return the JSON fields of the estimate, with updated reputations if they are tracked."""
+        spec = self._round.spec
+        estimate = decode_estimate(self.next_round(context).plan(), result)
         fields = estimate.to_fields(len(result["counted"]))
-        if not self._round.spec.tracks_reputation:
-            return estimate, fields
+        if spec.rating is not None:
+            fields |= check_rating(estimate, spec.rating)
+        if not spec.tracks_reputation:
+            return fields
         behaviours = decode_behaviours(self._plan.names, result)
-        updated = update_reputations(reputations, behaviours, self._round.reputation_settings)
-        return estimate, {"standings": encode_reputations(updated), **fields}
+        settings = self._round.reputation_settings
+        updated = update_reputations(decode_reputations(context.state), behaviours, settings)
+        return {"standings": encode_reputations(updated), **fields}

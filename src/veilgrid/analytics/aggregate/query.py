@@ -122,6 +122,8 @@ class AggregateSpec:
         Deviation, in the unit of the readings, that never lowers a reputation.
     method
         ``exact`` or ``histogram``; None selects it from the number of sources.
+    rating
+        Rating of the transformer or line, with which the result is compared.
     """
 
     function: str
@@ -133,6 +135,7 @@ class AggregateSpec:
     tracks_reputation: bool = False
     tolerance: float = 0.0
     method: Literal["exact", "histogram"] | None = None
+    rating: float | None = None
 
     def __post_init__(self) -> None:
         """Reject invalid parameters."""

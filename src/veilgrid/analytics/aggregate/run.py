@@ -25,9 +25,14 @@ from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.aggregate.report import build_report, describe_cost, list_rejected
 from veilgrid.analytics.aggregate.run_hierarchy import HierarchyRun, RegionMode, run_hierarchy
 from veilgrid.analytics.local_committee import CommitteeConfig, Gateways, run_round
-from veilgrid.analytics.query import Reputations
+from veilgrid.analytics.query import RoundContext
 from veilgrid.analytics.reputation.store import RoundHistory
-from veilgrid.analytics.reputation.update import decode_behaviours, update_reputations
+from veilgrid.analytics.reputation.update import (
+    Reputations,
+    decode_behaviours,
+    encode_reputations,
+    update_reputations,
+)
 from veilgrid.analytics.reputation.weights import Behaviour, ReputationSettings
 from veilgrid.errors import VeilgridError
 from veilgrid.grid.network import Floats
@@ -71,7 +76,7 @@ def aggregate_readings(
     reputations = history.reputations() if history else {}
     spec = replace(spec, tracks_reputation=history is not None)
     query = AggregateQuery(spec, readings.sources, reputation_settings)
-    round_ = query.next_round(reputations)
+    round_ = query.next_round(RoundContext(state={"standings": encode_reputations(reputations)}))
     plan = round_.plan()
     round_number = history.reserve(spec.function) if history else None
     try:
@@ -80,7 +85,7 @@ def aggregate_readings(
         if history and round_number:
             history.fail(round_number)
         raise
-    estimate, _ = query.decode_result(run.result, reputations)
+    estimate = decode_estimate(plan, run.result)
     report = _build_run_report(plan, estimate, readings, config, run.result, run)
     if history and round_number:
         behaviours = decode_behaviours(plan.names, run.result)

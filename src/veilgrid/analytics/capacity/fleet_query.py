@@ -23,12 +23,13 @@ from veilgrid.analytics.capacity.program import (
     FailureModel,
 )
 from veilgrid.analytics.capacity.query import CapacityQuery, choose_method
-from veilgrid.analytics.query import Reputations
+from veilgrid.analytics.query import RoundContext, reading_encoding
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats
 from veilgrid.mpc import Engine, MpcCoroutine
 from veilgrid.mpc.inputs.batch import BulkBatch
 from veilgrid.mpc.inputs.layout import Integers
+from veilgrid.source.messages import ReadingEncoding
 
 GROUP_SIZE_MIN: Final = 5
 """Minimum number of devices in a small fleet that share their failure probabilities."""
@@ -77,6 +78,9 @@ class FleetCapacity(CapacityQuery):
         Number of valid inputs without which nothing is revealed.
     """
 
+    state_keys: tuple[str, ...] = ()
+    releases = None
+
     def __init__(self, fleet: Fleet, confidence: float, count_min: int) -> None:
         is_exact = choose_method(len(fleet.names)) == "counts"
         failure_model = (
@@ -110,11 +114,11 @@ class FleetCapacity(CapacityQuery):
                 "those of similar devices, so that no device can be identified by them"
             )
 
-    def typical_reading(self, row: int) -> float:  # noqa: ARG002 - the same for all devices
-        """Return 1: capacities are not normalised before they are encoded."""
-        return 1.0
+    def encoding(self, row: int) -> ReadingEncoding:
+        """Return the encoding of a device's capacity."""
+        return reading_encoding(self.layout, row, self.scale, self.edges)
 
-    def next_round(self, _reputations: Reputations, _session: bytes) -> Self:
+    def next_round(self, _context: RoundContext) -> Self:
         """Return the query itself, because every round is the same."""
         return self
 
@@ -127,15 +131,11 @@ class FleetCapacity(CapacityQuery):
             "devices": int(batch.is_counted.sum()),
         }
 
-    def decode_result(
-        self,
-        result: Mapping[str, Any],
-        reputations: Reputations,  # noqa: ARG002 - devices are not weighted
-    ) -> tuple[None, dict[str, Any]]:
+    def decode_result(self, result: Mapping[str, Any], _context: RoundContext) -> dict[str, Any]:
         """Return the fields of ``veilgrid capacity``; ``value`` repeats ``capacity_kw``."""
         fields, count = result["figures"], result["devices"]
         header = {"value": fields["capacity_kw"], "accepted": count, "devices": count}
-        return None, {**header, **fields, "method": self.method}
+        return {**header, **fields, "method": self.method}
 
 
 def _round_floats(value: Any) -> Any:

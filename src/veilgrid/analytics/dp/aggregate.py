@@ -15,6 +15,7 @@ from veilgrid.analytics.aggregate.query import (
     AggregateSpec,
     Source,
 )
+from veilgrid.analytics.aggregate.rating_check import check_rating
 from veilgrid.analytics.dp.mechanisms import (
     Guarantee,
     Participants,
@@ -30,9 +31,10 @@ from veilgrid.analytics.dp.query import (
     predict_error,
 )
 from veilgrid.analytics.local_committee import CommitteeConfig
-from veilgrid.analytics.query import Reputations
+from veilgrid.analytics.query import RoundContext, reading_encoding
 from veilgrid.analytics.reputation.weights import ReputationSettings, compute_weights
 from veilgrid.mpc.inputs.layout import Layout
+from veilgrid.source.messages import ReadingEncoding
 
 _VALUE_BITS: Final = 39
 _SCALE_MAX: Final = 1_000_000
@@ -60,6 +62,8 @@ class NoisyAggregateQuery:
     InputError
         The function has no useful noisy form, or the guarantee cannot be met.
     """
+
+    state_keys: tuple[str, ...] = ()
 
     def __init__(
         self,
@@ -108,18 +112,22 @@ class NoisyAggregateQuery:
         """Return the layout of the vector that every source sends."""
         return self.parameters.layout
 
-    def typical_reading(self, row: int) -> float:  # noqa: ARG002 - the same for all sources
-        """Return 1: readings are not normalised before they are encoded."""
-        return 1.0
+    def encoding(self, row: int) -> ReadingEncoding:
+        """Return the encoding of a source's reading."""
+        return reading_encoding(self.layout, row, self.scale, self.edges)
 
-    def next_round(self, _reputations: Reputations, _session: bytes) -> NoisyRound:
-        """Return the round, which does not depend on reputations."""
+    def next_round(self, _context: RoundContext) -> NoisyRound:
+        """Return the round, which is always the same."""
         return self.parameters
 
-    def decode_result(
-        self,
-        result: Mapping[str, Any],
-        reputations: Reputations,  # noqa: ARG002 - the noise is calibrated for fixed weights
+    def decode_result(self, result: Mapping[str, Any], _context: RoundContext) -> dict[str, Any]:
+        """Return the JSON fields of the noisy estimate."""
+        estimate, fields = self.decode_estimate(result)
+        rating = self._spec.rating
+        return fields if rating is None else fields | check_rating(estimate, rating)
+
+    def decode_estimate(
+        self, result: Mapping[str, Any]
     ) -> tuple[AggregateEstimate, dict[str, Any]]:
         """Return the noisy estimate and its JSON fields, including the privacy parameters."""
         from scipy import special

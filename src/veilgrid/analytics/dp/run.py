@@ -141,7 +141,7 @@ def _run_parties(
     encoded = program.encode_inputs(calibrated, values, committee.randomness)
     inputs = {name: encoded.get(name) for name in program.list_clients(calibrated)}
     run = run_round(query.parameters, committee, inputs, processes=config.processes)
-    estimate, fields = query.decode_result(run.result, {})
+    estimate, fields = query.decode_estimate(run.result)
     report = build_report(
         spec,
         estimate,

@@ -14,7 +14,6 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.analytics.aggregate.query import AggregateEstimate
 from veilgrid.analytics.market.auction import (
     FIRST_DIGIT,
     RADIX,
@@ -28,7 +27,7 @@ from veilgrid.analytics.market.orders import (
     QUANTITY_MAX,
 )
 from veilgrid.analytics.market.program import SIDES, TwoSidedRound
-from veilgrid.analytics.query import Reputations
+from veilgrid.analytics.query import RoundContext
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats
 from veilgrid.mpc.inputs.layout import (
@@ -81,7 +80,8 @@ class MarketQuery:
         There are too many price ticks, or no source may buy or none may sell.
     """
 
-    edges: tuple[int, ...] = ()
+    state_keys: tuple[str, ...] = ()
+    releases = None
 
     def __init__(
         self,
@@ -110,11 +110,7 @@ class MarketQuery:
         self.layout = _two_order_layout(self._quantities_max, self._digits, prices.count)
         self.warnings: list[str] = []
 
-    def typical_reading(self, row: int) -> float:  # noqa: ARG002 - the same for all
-        """Return 1: orders are not normalised before they are encoded."""
-        return 1.0
-
-    def order_encoding(self, row: int) -> OrderEncoding:
+    def encoding(self, row: int) -> OrderEncoding:
         """Return the encoding of a source's orders."""
         layout_parts = self.layout.for_rows(np.array([row])).parts
         numbers = {part.name: part for part in layout_parts if isinstance(part, Number)}
@@ -125,7 +121,7 @@ class MarketQuery:
         lower, step = float(self._prices.lower), float(self._prices.step)
         return OrderEncoding(self.scale, buy, sell, lower, step, price, self._digits)
 
-    def next_round(self, _reputations: Reputations, session: bytes) -> TwoSidedRound:
+    def next_round(self, context: RoundContext) -> TwoSidedRound:
         """Return the round; the session identifier selects who is served first if rationed."""
         return TwoSidedRound(
             layout=self.layout,
@@ -133,14 +129,10 @@ class MarketQuery:
             rule=self.rule,
             quantities_max=self._quantities_max,
             digits=self._digits,
-            first_served=int.from_bytes(session[:8]) % len(self._names),
+            first_served=int.from_bytes(context.session[:8]) % len(self._names),
         )
 
-    def decode_result(
-        self,
-        result: Mapping[str, Any],
-        reputations: Reputations,  # noqa: ARG002 - orders are not weighted
-    ) -> tuple[AggregateEstimate | None, dict[str, Any]]:
+    def decode_result(self, result: Mapping[str, Any], _context: RoundContext) -> dict[str, Any]:
         """Return the price, the volume and each source's padded allocation."""
         volume, padded, (first, last) = result["volume"], result["padded"], result["ticks"]
         clearing = ClearingPrice(self.rule, first, last, volume)
@@ -152,7 +144,7 @@ class MarketQuery:
             self._names[row]: padded[_ELEMENT_BYTES * row : _ELEMENT_BYTES * (row + 1)].hex()
             for row in result["counted"]
         }
-        return None, {
+        return {
             "value": price,
             "price": price,
             "volume": volume / self.scale,

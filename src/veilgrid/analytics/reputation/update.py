@@ -9,6 +9,9 @@ from typing import Any
 
 from veilgrid.analytics.reputation.weights import Behaviour, Reputation, ReputationSettings
 
+Reputations = Mapping[str, Reputation]
+"""The reputation of each source, by name."""
+
 _BEHAVIOUR_BY_REJECTION = {
     "invalid": Behaviour.INVALID,
     "contradictory": Behaviour.INVALID,
@@ -66,4 +69,17 @@ def encode_reputations(reputations: Mapping[str, Reputation]) -> dict[str, list[
             reputation.rounds,
         ]
         for name, reputation in reputations.items()
+    }
+
+
+def decode_reputations(result: Mapping[str, Any]) -> dict[str, Reputation]:
+    """Decode the reputations in a signed result."""
+    return {
+        name: Reputation(
+            positive_evidence=positive,
+            negative_evidence=negative,
+            variance=variance,
+            rounds=int(rounds),
+        )
+        for name, (positive, negative, variance, rounds) in result.get("standings", {}).items()
     }

@@ -18,7 +18,8 @@ from veilgrid.analytics.aggregate.query import Source
 from veilgrid.analytics.inputs.fleet import read_fleet
 from veilgrid.analytics.inputs.readings import read_readings
 from veilgrid.analytics.inputs.table import INPUTS_MAX, open_table, parse_table
-from veilgrid.committee.config import (
+from veilgrid.committee.config_checks import applies_to
+from veilgrid.committee.definition import (
     CAPACITY,
     FORMAT,
     MultiQueryFile,
@@ -27,7 +28,6 @@ from veilgrid.committee.config import (
     SingleQueryFile,
     SourceEntry,
 )
-from veilgrid.committee.config_checks import applies_to
 from veilgrid.errors import Finding, InputError
 from veilgrid.tables.reader import Diagnostics, TableSchema
 

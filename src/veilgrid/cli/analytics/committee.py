@@ -20,7 +20,7 @@ from veilgrid.analytics.market.auction import TRADE_REDUCTION, UNIFORM_PRICE
 from veilgrid.analytics.reputation.weights import TIERS
 from veilgrid.cli.analytics._committee_options import build_committee_file, read_sources
 from veilgrid.cli.warnings import print_warnings
-from veilgrid.committee.config import CAPACITY, MARKET, SourceEntry, split_queries
+from veilgrid.committee.definition import CAPACITY, MARKET, SourceEntry, split_queries
 from veilgrid.committee.server.invitations import (
     INVITATION_SUFFIX,
     INVITATIONS_FOLDER,

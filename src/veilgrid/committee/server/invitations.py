@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.committee.config import SourceEntry
+from veilgrid.committee.definition import SourceEntry
 from veilgrid.committee.server.source_changes import SourceAdded, SourceRemoved, append_changes
 from veilgrid.deploy.settings import (
     COMMITTEE,

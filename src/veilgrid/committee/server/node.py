@@ -22,12 +22,9 @@ from typing import Any, Final
 import msgspec
 
 from veilgrid.committee import coordinator, party
-from veilgrid.committee.config import (
-    CAPACITY,
-    MARKET,
-    QueryConfig,
-)
+from veilgrid.committee.config import QueryConfig
 from veilgrid.committee.coordinator import CommitteeCoordinator
+from veilgrid.committee.definition import CAPACITY, MARKET
 from veilgrid.committee.messages import (
     CoordinatorRecord,
     HeldReadingsExpired,

@@ -15,15 +15,15 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.committee.config import (
+from veilgrid.committee.config import build_query_configs
+from veilgrid.committee.config_checks import check_committee
+from veilgrid.committee.definition import (
     MultiQueryFile,
     NamedQuery,
     SingleQueryFile,
     SourceEntry,
-    build_query_configs,
     split_queries,
 )
-from veilgrid.committee.config_checks import check_committee
 from veilgrid.committee.server.invitations import write_invitations
 from veilgrid.deploy.enrolment import REQUESTS_FOLDER, SigningRequest, read_request, write_bundles
 from veilgrid.deploy.folder_files import (

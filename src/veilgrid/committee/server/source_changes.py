@@ -15,17 +15,16 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.committee.config import (
+from veilgrid.committee.config import QueryConfig, build_query_configs
+from veilgrid.committee.config_checks import check_committee
+from veilgrid.committee.definition import (
     MultiQueryFile,
     NamedQuery,
-    QueryConfig,
     SingleQueryFile,
     SourceEntry,
-    build_query_configs,
     parse_committee_file,
     split_queries,
 )
-from veilgrid.committee.config_checks import check_committee
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.files import PRIVATE_FOLDER, write_file

@@ -48,6 +48,7 @@ from veilgrid.mpc.session.messages import (
     signed_verdict,
     validate_call,
 )
+from veilgrid.mpc.session.retained import public_part
 from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import SupportsSigning
 
@@ -335,7 +336,7 @@ class CommitteeMember:
 
 def digest_of_result(result: Any) -> bytes:
     """Return the digest by which members compare results; JSON allows integers of any size."""
-    return hashlib.sha256(msgspec.json.encode(result)).digest()
+    return hashlib.sha256(msgspec.json.encode(public_part(result))).digest()
 
 
 def _session_of(message: Any) -> bytes:

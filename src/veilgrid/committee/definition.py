@@ -1,0 +1,172 @@
+"""The contents of ``committee.toml``: the definitions of a committee's queries and sources.
+
+In options, files and JSON, a query is called ``question``. A committee is a set of MPC parties,
+each run by an organisation, and has one unnamed query or several named ones.
+"""
+
+import tomllib
+from collections.abc import Mapping
+from typing import Any, Final, Literal
+
+import msgspec
+
+from veilgrid.analytics.aggregate.confidence import DEFAULT_CONFIDENCE, Side
+from veilgrid.config import load
+
+FORMAT: Final = 1
+CAPACITY: Final = "capacity"
+MARKET: Final = "market"
+
+
+class SourceEntry(msgspec.Struct, frozen=True, kw_only=True):
+    """The public description of a source.
+
+    Attributes
+    ----------
+    lower, upper
+        The bounds of its reading.
+    baseline, reliability
+        Its expected reading, and a factor between 0 and 1 for its weight; None if unknown.
+    invitation : 64 hexadecimal digits
+        The public key of its credential file, which certifies the key that the source generates.
+    failure : (scenario,), 0..1
+        For ``capacity``: its failure probability in each scenario.
+    """
+
+    name: str
+    tier: str
+    lower: float
+    upper: float
+    baseline: float | None = None
+    reliability: float | None = None
+    failure: tuple[float, ...] = ()
+    invitation: str
+
+
+class QueryDefinition(msgspec.Struct, frozen=True, kw_only=True):
+    """The definition of a query in ``committee.toml``.
+
+    Attributes
+    ----------
+    function
+        A function of ``veilgrid aggregate``, or ``capacity`` or ``market``.
+    level, trim, side, confidence, minimum
+        The level of a quantile or CVaR, the fraction trimmed at each end, the side and level of the
+        confidence bound, and the number of valid readings without which nothing is revealed.
+    rating
+        Rating of the transformer or line, with which the result is compared.
+    epsilon, delta
+        The differential-privacy guarantee of all results of a day together.
+    learns
+        Whether sources are weighted by their reputation from past rounds.
+    every_s
+        Length of an interval, each of which has one result.
+    window_s
+        Time after the end of an interval during which readings are accepted.
+    hold_s
+        Time for which a reading stays valid unless it is replaced; None for a single round.
+    on_request
+        Whether an organisation may request a result between two intervals.
+    scenarios, chances
+        For ``capacity``: the names and probabilities of the common-shock scenarios.
+    step
+        For ``capacity``: a value in kW of which all capacities are multiples.
+    price_lower, price_upper, price_step
+        For ``market``: the price range and the tick size.
+    rule
+        For ``market``: the pricing rule; if empty, it is selected from the number of sources.
+    """
+
+    function: str
+    every_s: int
+    window_s: float
+    hold_s: int | None = None
+    level: float | None = None
+    trim: float | None = None
+    side: Side = "upper"
+    confidence: float = DEFAULT_CONFIDENCE
+    minimum: int = 2
+    rating: float | None = None
+    epsilon: float | None = None
+    delta: float | None = None
+    learns: bool = False
+    on_request: bool = False
+    scenarios: tuple[str, ...] = ()
+    chances: tuple[float, ...] = ()
+    step: float | None = None
+    price_lower: float | None = None
+    price_upper: float | None = None
+    price_step: float | None = None
+    rule: Literal["", "uniform-price", "trade-reduction"] = ""
+
+
+class SingleQueryFile(QueryDefinition, frozen=True, kw_only=True):
+    """One query and its sources, as in a ``committee.toml`` without ``[[question]]``."""
+
+    format: int
+    source: tuple[SourceEntry, ...]
+
+
+class NamedQuery(QueryDefinition, frozen=True, kw_only=True):
+    """One of several named queries.
+
+    Attributes
+    ----------
+    tiers, sources
+        The participants: the sources of these tiers and the named sources. If neither is given, all
+        sources take part.
+    """
+
+    name: str
+    tiers: tuple[str, ...] = ()
+    sources: tuple[str, ...] = ()
+
+    def includes(self, source: SourceEntry) -> bool:
+        """Return whether a source takes part."""
+        is_unrestricted = not self.tiers and not self.sources
+        return is_unrestricted or source.tier in self.tiers or source.name in self.sources
+
+
+class MultiQueryFile(msgspec.Struct, frozen=True, kw_only=True):
+    """The contents of a ``committee.toml`` with several queries, one per ``[[question]]`` table."""
+
+    format: int
+    question: tuple[NamedQuery, ...]
+    source: tuple[SourceEntry, ...]
+
+
+QueryFiles = Mapping[str, SingleQueryFile]
+"""Each query with its sources, by name. A committee's only query has an empty name."""
+
+
+def parse_committee_file(text: str, where: str) -> SingleQueryFile | MultiQueryFile:
+    """Read ``committee.toml``.
+
+    Raises
+    ------
+    ConfigError
+        Lists every invalid key.
+    """
+    try:
+        has_several = "question" in tomllib.loads(text)
+    except tomllib.TOMLDecodeError:
+        has_several = False  # The error is reported below.
+    if has_several:
+        return load(text, MultiQueryFile, where)
+    return load(text, SingleQueryFile, where)
+
+
+def split_queries(file: SingleQueryFile | MultiQueryFile) -> QueryFiles:
+    """Return the queries by name, each with the sources that take part in it."""
+    if isinstance(file, SingleQueryFile):
+        return {"": file}
+    return {query.name: _single_query_file(query, file) for query in file.question}
+
+
+def _single_query_file(query: NamedQuery, file: MultiQueryFile) -> SingleQueryFile:
+    """Return the configuration of a committee that has only this query."""
+    common: dict[str, Any] = {
+        name: getattr(query, name) for name in QueryDefinition.__struct_fields__
+    }
+    source = tuple(source for source in file.source if query.includes(source))
+    return SingleQueryFile(format=file.format, source=source, **common)

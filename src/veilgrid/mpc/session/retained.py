@@ -1,0 +1,38 @@
+"""Shares that a party retains from one round of a committee for a later use [mpc 11.7].
+
+A program returns them under the key :data:`RETAINED` of its output. They differ from party to
+party, so they are no part of the result that the parties compare and sign.
+"""
+
+from typing import Any, Final
+
+import numpy as np
+
+from veilgrid.mpc.engine import Engine
+from veilgrid.mpc.field.fields import PRIME_FIELD, bytes_of, words_of
+from veilgrid.mpc.interface import canonical
+from veilgrid.mpc.rounds import MpcCoroutine, Round
+from veilgrid.mpc.shares import Shares
+
+RETAINED: Final = "retained"
+
+
+def retain(shares: Shares) -> bytes:
+    """Return this party's shares as bytes."""
+    return bytes(bytes_of(canonical(PRIME_FIELD, shares.data)))
+
+
+def recall(mpc: Engine, retained: bytes, bound: int) -> MpcCoroutine[Shares | None]:
+    """Return the retained shares, or None at every party if one of them has lost its own."""
+    incoming = yield Round(np.array([len(retained)], np.uint64), label="retained")
+    yield from mpc.verify_and_agree()
+    if not retained or any(message.shared[0] != len(retained) for message in incoming):
+        return None
+    return mpc.wrap(PRIME_FIELD.from_words(words_of(retained)), bound)
+
+
+def public_part(output: Any) -> Any:
+    """Return a program's output without the party's own shares."""
+    if not isinstance(output, dict):
+        return output
+    return {key: value for key, value in output.items() if key != RETAINED}
