@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.community import veilgrid
+from tests.support.file_owners import WRITES_VARIABLE, contested_files, read_writes
 from tests.support.forked_command import TIMEOUT_S, ForkedCommand
 from tests.support.free_ports import free_ports
 from tests.support.small_day import small_scenario
@@ -59,14 +60,16 @@ def is_running(settings) -> bool:
     return False
 
 
-def test_a_restored_host_keeps_the_plan_of_the_day(tmp_path):
+def test_a_restored_host_keeps_the_plan_of_the_day_and_each_file_has_one_writer(tmp_path):
     """The parties still serve the finished run, whose outputs the others can no longer decrypt."""
     folder = found(tmp_path, "--closes", f"{(datetime.now(UTC).hour + 12) % 24:02}:00")
     restored = ("operator", "site-1")
 
     def start(log: str, node: str, *options: object) -> ForkedCommand:
         config = folder / "nodes" / f"{node}.toml"
-        return stack.enter_context(ForkedCommand(tmp_path / log, "node", config, *options))
+        variables = {WRITES_VARIABLE: str(tmp_path / f"{node}.writes")}
+        command = ForkedCommand(tmp_path / log, "node", config, *options, **variables)
+        return stack.enter_context(command)
 
     def plans() -> dict[Path, bytes]:
         paths = [*folder.glob("plans/*/*.json"), *folder.glob("state/*/plans/*.json")]
@@ -86,3 +89,7 @@ def test_a_restored_host_keeps_the_plan_of_the_day(tmp_path):
             assert process.wait() == 0, process.output
     assert plans() == before
     assert json.loads(next(folder.glob("plans/*/operator.json")).read_text())["sites"]
+    writes = read_writes(tmp_path, folder)
+    assert len(writes) == 5
+    assert all(any("plans" in path.parts for path in writes[node]) for node in restored)
+    assert contested_files(writes) == []

@@ -174,7 +174,9 @@ class BillingService:
     def start_as(self, settings: Settings) -> None:
         """Start a process with settings that need not be those of its folder."""
         context = self._context(settings)
-        archive = Archive(settings.deployment_path.parent / "plans" / "bills", render_files)
+        archive = Archive(
+            settings.deployment_path.parent / "plans" / "bills", render_files, settings.me
+        )
         if settings.me.role == "operator":
             billing = OperatorBilling(context, archive)
         elif settings.me.role == "party":

@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
+from tests.support.file_owners import record_writes_if_asked
 from veilgrid.cli import main
 
 TIMEOUT_S = 300.0
@@ -85,4 +86,5 @@ def _run(log: Path, arguments: list[str], environment: Mapping[str, str]) -> Non
     with log.open("ab") as file:
         os.dup2(file.fileno(), 1)
         os.dup2(file.fileno(), 2)
+    record_writes_if_asked()
     main(arguments)

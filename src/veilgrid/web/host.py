@@ -21,13 +21,13 @@ from veilgrid.deploy.daily.calendar import horizon_on
 from veilgrid.deploy.gate_closure import current_run, next_run
 from veilgrid.deploy.log.folder import log_id, read_state
 from veilgrid.deploy.log.view import LogState
+from veilgrid.deploy.service.billing.bills import BILLS_FOLDER, SITE_ARCHIVES_FOLDER
 from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.state import LOG_BASE
 from veilgrid.errors import VeilgridError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.scenario import Scenario
 
-BILLS_FOLDER: Final = "bills"
 _DAY_PATTERN: Final = "[0-9][0-9][0-9][0-9]-[0-9][0-9]-[0-9][0-9]*"
 T = TypeVar("T")
 _cache: dict[tuple[Path, str], tuple[object, Any]] = {}
@@ -212,7 +212,11 @@ class HostFiles:
 
     def periods(self) -> list[list[ClosedBill]]:
         """Return the billed periods, newest first, each with its first bill and its corrections."""
-        folders = sorted((self.folder / "plans" / BILLS_FOLDER).glob("[0-9]*/"), reverse=True)
+        archive = self.folder / "plans" / BILLS_FOLDER
+        folders = list(archive.glob("[0-9]*/"))
+        if not self.with_role("operator"):  # The operator's bills have every statement.
+            folders += archive.glob(f"{SITE_ARCHIVES_FOLDER}/*/[0-9]*/")
+        folders.sort(key=lambda folder: folder.name, reverse=True)
         return [bills for folder in folders if (bills := self.try_read(folder, load_revisions))]
 
     def bill_url(self, closed: ClosedBill) -> str:

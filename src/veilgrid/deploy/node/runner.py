@@ -63,7 +63,7 @@ def running_services(
     build: MachineFactory = _log_machine
     if settings.deployment.service_offset and role in ("operator", "party", "site"):
         billing_rules(settings.deployment)
-        archive = Archive(plans / BILLS_FOLDER, render)
+        archive = Archive(plans / BILLS_FOLDER, render, settings.me)
         if role == "site":
             controller = Controller(settings, time.time, status)
             tasks[_CONTROL] = partial(_run_controller, settings, controller, status, stopped)

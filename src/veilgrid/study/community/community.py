@@ -228,7 +228,7 @@ class Community:
         ports, render = ClearPorts(self.planner, settings, on_plan), self.setup.render
         archive: BillStore = process.bills
         if render is not None:
-            archive = Archive(self.folder / "plans" / BILLS_FOLDER, render)
+            archive = Archive(self.folder / "plans" / BILLS_FOLDER, render, settings.me)
         if controller is not None:
             machine = site_machine(context, archive, controller, self.setup.idle_s)
         elif settings.me.role == "operator":

@@ -78,6 +78,9 @@ class MemoryBills:
         self._bills[name := f"statements/{len(self._bills)}"] = bill
         self._disk.write(name, b"", flush=True)
 
+    def take_over(self, on_set_aside: object) -> None:
+        """Do nothing, because no other process writes into this store."""
+
     def _stored(self) -> list[Bill]:
         return [bill for name, bill in self._bills.items() if name in self._disk.files]
 

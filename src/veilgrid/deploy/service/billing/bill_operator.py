@@ -8,12 +8,14 @@ import dataclasses
 import logging
 import math
 from datetime import datetime, timedelta
+from pathlib import Path
 from zoneinfo import ZoneInfo
 
 from msgspec.structs import replace
 
 from veilgrid.billing.addresses import ISSUER, keep_recipients
 from veilgrid.billing.statements import Address, Bill, substation_warnings
+from veilgrid.billing.terms import BillingTerms
 from veilgrid.billing.totals import MICRO
 from veilgrid.deploy.deployment_file import METER_FILES_FOLDER
 from veilgrid.deploy.service.billing.bill_client import BillingClient, Draft
@@ -34,7 +36,7 @@ from veilgrid.deploy.service.billing.supplied import Supply, supplied_series
 from veilgrid.deploy.service.billing.supply_monitor import SupplyMonitor
 from veilgrid.deploy.service.process import Context
 from veilgrid.deploy.settings import parties_needed
-from veilgrid.deploy.state import BILLING_STATUS, PERIOD_RECORDS, StateError
+from veilgrid.deploy.state import BILLING_STATUS, BILLS_COLLECTED, PERIOD_RECORDS, StateError
 from veilgrid.errors import InputError, VeilgridError
 from veilgrid.machine import Effect
 from veilgrid.tables.reader import Diagnostics, format_names
@@ -53,8 +55,11 @@ class OperatorBilling(BillingClient):
         self._supplies = SupplyMonitor(self.context.settings, self.status)
         self._statuses: dict[str, RunStatus] = {}
         self._reconciled: dict[str, int] = {}
+        self._owns_archive = False
 
     def _advance(self, periods: list[tuple[Period, list[SlotState]]], now_s: float) -> list[Effect]:
+        if not self._take_over_archive():
+            self.wake_at(now_s + self.patience_s)
         if not self._supplies.refresh([period for period, _ in periods]):
             self.wake_at(now_s + self.patience_s)
         self._substation.refresh()
@@ -68,6 +73,41 @@ class OperatorBilling(BillingClient):
                 self.context.state.save(BILLING_STATUS, statuses)
                 self._statuses = statuses
         return effects
+
+    def _take_over_archive(self) -> bool:
+        """Claim the archive once after a start; return whether that has succeeded.
+
+        An earlier release let a site process store its part of a bill there. The results of such a
+        period are fetched from the parties again.
+        """
+        if self._owns_archive:
+            return True
+        try:
+            self.archive.take_over(self._on_set_aside)
+            recorded = set(self.context.state.keys(PERIOD_RECORDS))
+            self._forget({slot.label for slot in self.collected} - recorded)
+        except (VeilgridError, OSError) as error:
+            self.status.set_failure("archive", f"the bills' archive cannot be checked: {error}")
+            return False
+        self.status.set_failure("archive", "")
+        self._owns_archive = True
+        return True
+
+    def _on_set_aside(self, terms: BillingTerms, target: Path) -> None:
+        first_day = str(terms.horizon.local_time(0).date())
+        labels = sorted(slot.label for slot in self.collected if slot.label <= first_day)
+        self._forget(set(labels[-1:]))
+        _log.warning(
+            "the stored bill of %s is incomplete; it is kept as %s, and fetched again",
+            terms.period(),
+            target,
+        )
+
+    def _forget(self, labels: set[str]) -> None:
+        """Record that the results of the periods with these first days have to be collected."""
+        if forgotten := {slot for slot in self.collected if slot.label in labels}:
+            self.context.state.save(BILLS_COLLECTED, sorted(self.collected - forgotten))
+            self.collected.difference_update(forgotten)
 
     def _draft(self, state: SlotState, closed: list[Bill]) -> Draft | None:
         """Return the supplied readings, unless they are billed already, and the notes."""
@@ -113,6 +153,7 @@ class OperatorBilling(BillingClient):
 
     def _store(self, collected: CollectedBill, closed: list[Bill]) -> None:
         job, label, diagnostics = collected.bill.job, collected.bill.slot.label, Diagnostics()
+        self.context.state.save(PERIOD_RECORDS, PeriodRecord(job), label)
         if not collected.is_among(closed):
             bill = collected.make_bill(closed, self._addresses(job, closed, diagnostics))
             self._substation.refresh()
@@ -120,7 +161,6 @@ class OperatorBilling(BillingClient):
             remarks = (*collected.note.warnings, *diagnostics.warnings, *bill.remarks)
             remarks += tuple(substation_warnings(reconciliation))
             bill = dataclasses.replace(bill, reconciliation=reconciliation, remarks=remarks)
-            self.context.state.save(PERIOD_RECORDS, PeriodRecord(job), label)
             self.archive.add(bill, collected.supplied_meters(), is_whole=True)
             for warning in remarks:
                 _log.warning("bill of %s: %s", job.terms.period(), warning)

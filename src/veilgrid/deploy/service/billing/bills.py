@@ -1,5 +1,12 @@
-"""The statements that follow from a slot's result, and a host's archive of them."""
+"""The statements that follow from a slot's result, and a host's archives of them.
 
+Each archive has one writer. ``plans/bills`` belongs to the operator if it runs in that folder, and
+otherwise to the first site process that stores a statement; ``plans/.bills-owner`` names that
+process. Any other site process has an archive of its own, ``plans/bills/sites/NODE``.
+"""
+
+import contextlib
+import itertools
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -8,7 +15,7 @@ from typing import Final, NamedTuple, Protocol
 import msgspec
 
 from veilgrid.billing.addresses import ISSUER
-from veilgrid.billing.archive import check_overlap, load_revisions, write_bill
+from veilgrid.billing.archive import ClosedBill, check_overlap, load_revisions, write_bill
 from veilgrid.billing.protocol import Proof, open_proof
 from veilgrid.billing.rates import RateTable
 from veilgrid.billing.statements import (
@@ -20,6 +27,7 @@ from veilgrid.billing.statements import (
     small_group_warnings,
 )
 from veilgrid.billing.terms import BillingTerms
+from veilgrid.deploy.deployment_file import ProcessEntry
 from veilgrid.deploy.service.billing.bill_messages import (
     SLOT_COUNT,
     BillJob,
@@ -27,14 +35,18 @@ from veilgrid.deploy.service.billing.bill_messages import (
     SuppliedMeter,
 )
 from veilgrid.deploy.service.billing.supplied import readings_tables
-from veilgrid.errors import Finding
+from veilgrid.errors import Finding, InputError
+from veilgrid.files import PRIVATE_FOLDER, make_folder, sync_folder, write_file
 
 BILLS_FOLDER: Final = "bills"
+SITE_ARCHIVES_FOLDER: Final = "sites"
+SET_ASIDE_FOLDER: Final = "set-aside"
 BillRenderer = Callable[[Bill], Mapping[str, bytes]]
 """Returns the printable files of a bill by relative path."""
 READINGS_SUFFIX: Final = ".readings.csv"
 """The ending of the table beside a statement with the supplied readings that it rests on."""
 FINAL_ADVICE: Final = "no further correction is computed; only `veilgrid bill` can issue one"
+_OWNER_FILE: Final = ".bills-owner"
 _SUPPLIED_FILE: Final = "supplied.msgpack"
 
 
@@ -131,7 +143,7 @@ def last_totals(closed: Sequence[Bill]) -> dict[str, tuple[str, int]]:
 
 
 class BillStore(Protocol):
-    """A host's bills. Both methods may raise `InputError` or ``OSError``."""
+    """The bills of one process. All methods may raise `InputError` or ``OSError``."""
 
     def revisions(self, terms: BillingTerms) -> list[Bill]:
         """Return the bill and the corrections of the period of some terms, in their order."""
@@ -139,26 +151,50 @@ class BillStore(Protocol):
     def add(self, bill: Bill, supplied: Mapping[str, SuppliedMeter], *, is_whole: bool) -> None:
         """Store a period's next revision durably; ``is_whole`` marks the operator's copy."""
 
+    def take_over(self, on_set_aside: Callable[[BillingTerms, Path], None]) -> None:
+        """Make the store the operator's, and set aside what site processes have written into it.
+
+        ``on_set_aside`` is called before each revision is moved, with its terms and its new place.
+        """
+
 
 @dataclass(frozen=True)
 class Archive:
-    """A `BillStore` in a folder, in the format of `veilgrid.billing.archive`."""
+    """A `BillStore` of the process ``writer``, in the format of `veilgrid.billing.archive`.
+
+    Attributes
+    ----------
+    folder
+        The host's ``plans/bills``, whoever owns it.
+    """
 
     folder: Path
     render: BillRenderer
+    writer: ProcessEntry
 
     def revisions(self, terms: BillingTerms) -> list[Bill]:
         """Return the bill and the corrections of the period of some terms, in their order."""
-        folder = self.folder / terms.period()
-        if folder.exists():
-            return [closed.bill for closed in load_revisions(folder)]
-        check_overlap(terms, self.folder, folder)
-        return []
+        archive = self._own_folder()
+        folder = archive / terms.period()
+        if not folder.exists():
+            check_overlap(terms, archive, folder)
+            return []
+        bills = [closed.bill for closed in load_revisions(folder)]
+        if self._is_operator and not all(map(_has_all_statements, bills)):
+            problem = "has the statements of some members only"
+            advice = "restart the operator, which then fetches the whole bill"
+            raise InputError([Finding(str(folder), problem, advice)])
+        return bills
 
     def add(self, bill: Bill, supplied: Mapping[str, SuppliedMeter], *, is_whole: bool) -> None:
         """Store a period's next revision; only the operator's copy has the accounts."""
-        tables, count = readings_tables(bill.terms, supplied), len(self.revisions(bill.terms))
-        files = {name: data for name, data in self.render(bill).items() if is_whole or "/" in name}
+        if not self._owner_file.exists():
+            with contextlib.suppress(FileExistsError):  # Another process was faster.
+                self._write_owner(overwrite=False)
+        tables = readings_tables(bill.terms, supplied)
+        count = len(self.revisions(bill.terms))
+        rendered = self.render(bill).items()
+        files = {name: data for name, data in rendered if is_whole or "/" in name}
         files |= {
             f"statements/{statement.file_stem}{READINGS_SUFFIX}": tables[statement.member]
             for statement in bill.statements
@@ -166,5 +202,59 @@ class Archive:
         }
         if is_whole and supplied:
             files[_SUPPLIED_FILE] = msgspec.msgpack.encode(supplied)
-        folder = self.folder / bill.terms.period()
+        folder = self._own_folder() / bill.terms.period()
         write_bill(bill, folder / f"correction-{count}" if count else folder, files)
+
+    def take_over(self, on_set_aside: Callable[[BillingTerms, Path], None]) -> None:
+        """Make the folder the operator's, and set aside what site processes have written into it.
+
+        A revision after a partial one goes too, because it has not deducted what the other members
+        were billed. The latest goes first, so that a crash leaves no gap between corrections.
+        """
+        if self._owner() != self.writer.node:
+            self._write_owner(overwrite=True)
+        for period in sorted(self.folder.glob("[0-9]*/")):
+            try:
+                revisions = load_revisions(period)
+            except InputError:  # Whoever needs this period reports the damage.
+                continue
+            partial = list(itertools.dropwhile(lambda c: _has_all_statements(c.bill), revisions))
+            for closed in reversed(partial):
+                target = self._unused_place(closed)
+                on_set_aside(closed.bill.terms, target)
+                make_folder(target.parent, mode=PRIVATE_FOLDER)
+                closed.folder.rename(target)
+                sync_folder(target.parent)
+                sync_folder(closed.folder.parent)
+
+    @property
+    def _is_operator(self) -> bool:
+        return self.writer.role == "operator"
+
+    @property
+    def _owner_file(self) -> Path:
+        return self.folder.with_name(_OWNER_FILE)
+
+    def _owner(self) -> str | None:
+        try:
+            return self._owner_file.read_text(encoding="utf-8", errors="replace").strip()
+        except FileNotFoundError:
+            return None
+
+    def _write_owner(self, *, overwrite: bool) -> None:
+        make_folder(self._owner_file.parent)
+        write_file(self._owner_file, f"{self.writer.node}\n", overwrite=overwrite)
+
+    def _own_folder(self) -> Path:
+        if self._is_operator or self._owner() in (None, self.writer.node):
+            return self.folder
+        return self.folder / SITE_ARCHIVES_FOLDER / self.writer.node
+
+    def _unused_place(self, closed: ClosedBill) -> Path:
+        name = "-".join(closed.folder.relative_to(self.folder).parts)
+        places = (self.folder / SET_ASIDE_FOLDER / f"{name}.{n}" for n in itertools.count(1))
+        return next(place for place in places if not place.exists())
+
+
+def _has_all_statements(bill: Bill) -> bool:
+    return len(bill.statements) >= len(bill.terms.members)
