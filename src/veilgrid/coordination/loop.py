@@ -271,7 +271,7 @@ class LocalSubproblemSolver:
             iterate.price_p, iterate.price_q, iterate.target_p, iterate.target_q
         )
         if kind is SubproblemKind.TARIFF_RESPONSE and not all(
-            map(_is_feasible, self._sites, solution.setpoints)
+            map(is_feasible, self._sites, solution.setpoints)
         ):
             findings = diagnose_infeasible_sites(self._sites)
             if findings:
@@ -305,7 +305,7 @@ class LocalSubproblemSolver:
         return self._proximal
 
 
-def _is_feasible(site: Site, setpoints: Floats) -> bool:
+def is_feasible(site: Site, setpoints: Floats) -> bool:
     """Return whether a best response is feasible. If it is not, no feasible point exists."""
     activity = site.matrix @ setpoints
     violation = np.maximum(site.row_lower - activity, activity - site.row_upper)

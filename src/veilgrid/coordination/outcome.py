@@ -73,6 +73,11 @@ class CoordinationResult:
         The congestion rent of the binding network constraints: shadow prices times bounds.
     history
         One entry per iteration.
+    is_traffic_measured
+        Whether ``message_count`` and ``byte_count`` count what was sent. Otherwise they are
+        estimates.
+    excluded
+        The buses of the sites that were excluded and held at their forecasts.
     violations
         The infeasible constraints as (row of :class:`Limits`, interval, amount). It is empty unless
         the day is infeasible.
@@ -100,6 +105,8 @@ class CoordinationResult:
     history: tuple[Progress, ...] = field(default=(), repr=False)
     message_count: int = 0
     byte_count: int = 0
+    is_traffic_measured: bool = False
+    excluded: tuple[int, ...] = ()
     violations: tuple[tuple[int, int, float], ...] = ()
     warm: object = field(default=None, repr=False)
     opened: dict[str, Any] = field(default_factory=dict, repr=False)

@@ -1,0 +1,242 @@
+"""The stopping rule, which is summed along the tree [coordination 11.5].
+
+The multipliers of the tariff and of the lines' limits define dual feasible nodal prices. The cost
+of the plan exceeds the lower bound at these prices by the *network gap*, which every report
+carries, plus the sites' gaps, which need a best response and are asked for only when the rest is
+small. The substation compares the sums with the tolerances; it sees no other site's problem.
+"""
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final, Literal
+
+import numpy as np
+
+from veilgrid.coordination.deterministic_float import ordered_sum
+from veilgrid.coordination.neighbour.answer import Response
+from veilgrid.coordination.neighbour.line_limits import overload
+from veilgrid.coordination.neighbour.messages import Report, decode_rows
+from veilgrid.coordination.neighbour.site_data import Line, SiteProfile, Supply
+from veilgrid.coordination.neighbour.subproblem import LocalSolution
+from veilgrid.coordination.neighbour.survey import Surroundings
+from veilgrid.coordination.optimality_gap import REFERENCE_COST_MIN
+from veilgrid.coordination.outcome import Progress, RunStatus
+from veilgrid.coordination.public.float_bytes import decode_doubles, encode_doubles
+from veilgrid.grid.network import Floats
+
+Coordination = Literal["neighbour", "published"]
+
+ITERATION_COUNTS_MAX: Final = {"neighbour": 600, "published": 4000}
+
+VIOLATION_MAX = 9e-7
+"""The largest violation of a limit at which a run stops, per-unit."""
+
+MISMATCH_MAX = 1e-3
+"""The largest final difference between two copies of a variable, which is the primal residual.
+
+It is per-unit, as in [Sun 2024], and shrinks with the power range of feeders below one per-unit.
+"""
+
+MARGIN_SHARE = 0.4
+"""The fraction of the allowed gap that the margin to the limits may cost [coordination 6]."""
+
+MARGIN_MAX = 2.0**-9
+MARGIN_INTERVAL = 8
+
+PRICE_FACTOR_MAX = 200.0
+"""A price above this multiple of the highest tariff indicates a limit that cannot be met."""
+
+DIVERGED_COUNT_MAX = 12
+"""A run ends as infeasible after this many consecutive iterations with such a price."""
+
+_UNLIMITED = -1e6
+"""The stand-in for an infinite voltage limit, since messages hold only finite numbers."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NeighbourSettings:
+    """The settings of a run between neighbours.
+
+    Attributes
+    ----------
+    coordination
+        ``neighbour`` for the exact projection, or ``published`` for the averaging of [Sun 2024].
+    gap_max : > 0
+        The largest certified relative optimality gap at which the run stops.
+    iteration_count_max : > 0
+        By default, the entry of :data:`ITERATION_COUNTS_MAX`.
+    resend_ns
+        The time after which a site repeats a message that its parent has not answered.
+    """
+
+    coordination: Coordination = "neighbour"
+    gap_max: float = 1e-4
+    iteration_count_max: int | None = None
+    resend_ns: int = 2_000_000_000
+
+
+def report_subtree(
+    profile: SiteProfile,
+    solution: LocalSolution,
+    response: Response,
+    products: Floats,
+    margin: float,
+    children: Sequence[Report],
+) -> Report:
+    """Add a site and its line to the reports of its children."""
+    profiles = np.empty((5, profile.interval_count))
+    profiles[:2] = solution.demand
+    profiles[1] -= profile.charging_pu
+    profiles[2] = response.multiplier[2]
+    profiles[3:] = _UNLIMITED
+    for child in children:
+        below = decode_rows(child.profiles, profile.interval_count)
+        profiles[:3] += below[:3]
+        np.maximum(profiles[3:], below[3:], out=profiles[3:])
+        products = products + decode_doubles(child.products)
+    limit_gap = 0.0
+    margin_cost = 0.0
+    excess = 0.0
+    line = profile.upstream
+    if isinstance(line, Line):
+        drop = line.voltage_drop(profiles)
+        profiles[3] = np.maximum(profiles[3], line.squared_min) + drop
+        profiles[4] = np.maximum(profiles[4], -line.squared_max) - drop
+        excess = overload(line, profiles)
+        limit_gap = _total(profiles[2] * drop)
+        if response.multiplier.any():
+            point, multiplier = response.point, response.multiplier
+            margin_cost = _total(multiplier[:2] * point[:2]) / (1.0 - margin)
+            margin_cost += _total(np.abs(multiplier[2]))
+            limit_gap += _total(multiplier * point) + margin * margin_cost
+            limit_gap -= _total(multiplier[:2] * profiles[:2])
+    return Report(
+        device_cost=math.fsum([solution.device_cost, *(c.device_cost for c in children)]),
+        limit_gap=_add(limit_gap, [child.limit_gap for child in children]),
+        margin_cost=_add(margin_cost, [child.margin_cost for child in children]),
+        overload=max([excess, *(child.overload for child in children)]),
+        primal=max([response.primal, *(child.primal for child in children)]),
+        dual=max([response.dual, *(child.dual for child in children)]),
+        price_max=max([response.price_max, *(child.price_max for child in children)]),
+        has_new_penalties=response.has_new_penalties or any(c.has_new_penalties for c in children),
+        profiles=encode_doubles(profiles),
+        products=encode_doubles(products),
+        payload=encode_doubles(response.payload),
+    )
+
+
+def nodal_prices(line: Line, above: Floats, multiplier: Floats, subtree: Report) -> Floats:
+    """Return the prices (P or Q, interval) at the lower end of a line, from those above it."""
+    voltage_value = decode_rows(subtree.profiles, above.shape[1])[2]
+    impedance = np.array([[line.resistance_pu], [line.reactance_pu]])
+    return np.asarray(above + multiplier[:2] - 2.0 * impedance * voltage_value)
+
+
+def site_gap(prices: Floats, planned: LocalSolution, best: LocalSolution) -> float:
+    """Return what a site would save by its best response to the prices, in currency."""
+    saving = (
+        planned.device_cost - best.device_cost + _total(prices * (planned.demand - best.demand))
+    )
+    return max(saving, 0.0)
+
+
+def exchange_cost(supply: Supply, exchange: Floats) -> float:
+    """Return the cost in currency of an exchange (interval,) at the tariff, import positive."""
+    return _total(np.maximum(supply.buy * exchange, supply.sell * exchange))
+
+
+def _total(values: Floats) -> float:
+    return float(ordered_sum(values.ravel()))
+
+
+def _add(total: float, amounts: Sequence[float]) -> float:
+    for amount in amounts:
+        total += amount
+    return total
+
+
+class StoppingRule:
+    """The substation's decisions: when to check, when to stop, and the margin to the limits.
+
+    Attributes
+    ----------
+    margin
+        The margin for the next iteration.
+    is_check_due
+        Whether the last report was good enough to ask for the sites' gaps.
+    """
+
+    def __init__(
+        self, supply: Supply, surroundings: Surroundings, settings: NeighbourSettings
+    ) -> None:
+        self._supply = supply
+        self._gap_max = settings.gap_max
+        self._iteration_count_max = (
+            settings.iteration_count_max or ITERATION_COUNTS_MAX[settings.coordination]
+        )
+        self._mismatch_max = MISMATCH_MAX * min(surroundings.units.power, 1.0)
+        forecast = surroundings.profiles(len(supply.buy))[0][0]
+        turnover = exchange_cost(supply, np.abs(forecast))
+        self._reference_cost_min = max(0.005 * turnover, REFERENCE_COST_MIN)
+        tariff_max = float(np.abs([supply.buy, supply.sell]).max())
+        self._price_max = PRICE_FACTOR_MAX * (tariff_max or surroundings.units.price)
+        self.margin = 0.0
+        self.is_check_due = False
+        self._iteration = 0
+        self._next_check = 0
+        self._diverged_count = 0
+        self._allowed_gap = 0.0
+        self._network_gap = math.inf
+
+    def assess(self, iteration: int, feeder: Report, price: Floats) -> Progress:
+        """Evaluate the report of the whole feeder, given the price (interval,) of the exchange."""
+        supply = self._supply
+        exchange, _, voltage_value, lowest, negated_highest = decode_rows(
+            feeder.profiles, len(price)
+        )
+        bill = exchange_cost(supply, exchange)
+        cost = feeder.device_cost + bill
+        violation = max(
+            feeder.overload,
+            float(lowest.max()) - supply.voltage_squared,
+            float(negated_highest.max()) + supply.voltage_squared,
+        )
+        self._iteration = iteration
+        self._allowed_gap = self._gap_max * max(abs(cost), self._reference_cost_min)
+        self._network_gap = (
+            feeder.limit_gap
+            - supply.voltage_squared * _total(voltage_value)
+            + (bill - _total(price * exchange))
+        )
+        self.is_check_due = (
+            violation <= VIOLATION_MAX
+            and feeder.primal <= self._mismatch_max
+            and self._network_gap <= self._allowed_gap
+            and iteration >= min(self._next_check, self._iteration_count_max)
+        )
+        has_diverged = feeder.price_max > self._price_max and violation > VIOLATION_MAX
+        self._diverged_count = self._diverged_count + 1 if has_diverged else 0
+        if feeder.margin_cost > 0.0 and iteration % MARGIN_INTERVAL == 0:
+            margin = min(MARGIN_SHARE * self._allowed_gap / feeder.margin_cost, MARGIN_MAX)
+            if not self.margin / 1.3 < margin < 1.5 * self.margin:  # Every change costs iterations.
+                self.margin = margin
+        return Progress(iteration, feeder.primal, feeder.dual, cost)
+
+    @property
+    def status_without_plan(self) -> RunStatus | None:
+        """The status with which the run has to end now unless it passes a check."""
+        if self._diverged_count >= DIVERGED_COUNT_MAX:
+            return RunStatus.INFEASIBLE
+        if self._iteration >= self._iteration_count_max:
+            return RunStatus.ITERATION_LIMIT
+        return None
+
+    def conclude(self, site_gaps: float) -> RunStatus | None:
+        """Return the status after a check, or ``None`` if the iteration continues."""
+        gap = self._network_gap + site_gaps
+        if gap <= self._allowed_gap:
+            return RunStatus.CONVERGED
+        pause = 1 if gap < 3.0 * self._allowed_gap else 3
+        self._next_check = self._iteration + max(pause, self._iteration // 30)
+        return self.status_without_plan
