@@ -10,12 +10,12 @@ import pandas as pd
 import pytest
 
 from tests.billing.test_bill import PRICE, TARIFF, bill_of, invoke, june
-from veilgrid.billing.inputs.weekly import parse_weekdays
 from veilgrid.billing.run import bill
 from veilgrid.cli.billing.bill import bill as bill_command
 from veilgrid.cli.verify import verify
 from veilgrid.errors import InputError
 from veilgrid.report.statements import save_bill
+from veilgrid.scenario.tariff.calendar import parse_weekdays
 
 OTHERS = "ben,,,\ncafe,,,\nschool,,,\n"
 GRID = "buy [EUR/kWh],sell [EUR/kWh]"

@@ -74,8 +74,8 @@ class Office:
         return issue_invoices(self.archive / period, self.table, **{"issue_date": DAY} | options)
 
     def snapshot(self):
-        paths = [path for path in self.archive.rglob("*.*") if path.name != ".lock"]
-        return {path: path.read_bytes() for path in paths}
+        paths = {str(path.relative_to(self.archive)): path for path in self.archive.rglob("*")}
+        return {name: path.is_file() and path.read_bytes() for name, path in paths.items()}
 
     def rows(self, name):
         paths = sorted(self.register.glob(f"*/{name}"))
@@ -177,7 +177,7 @@ def test_a_correction_is_not_settled_with_the_next_tenant(office, without_pdfs):
     office.issue()
     office.close(anna=0)
     before = office.snapshot()
-    with pytest.raises(InputError, match="names Nora Neu for anna, but the correction of 2025-0"):
+    with pytest.raises(InputError, match="names Nora Neu for anna, but 2025-06 was billed to Anna"):
         office.issue(table=TABLE.replace("Anna Müller-Dvořák", "Nora Neu"))
     assert office.snapshot() == before
     assert office.issue(table=TABLE).is_new
@@ -370,7 +370,8 @@ def test_without_the_extra_the_period_is_closed_and_invoiced_later(
         assert not missing(messages, 'pip install "veilgrid[invoices]"', "veilgrid invoice")
         with pytest.raises(SetupError, match="pip install"):
             office.issue()
-    assert "closed without them" in run_bill(office, "--out", office.archive)[1]
+    with pytest.raises(InputError, match="closed without them"):
+        run_bill(office, "--out", office.archive)
     assert not office.register.exists()
     arguments = [period, "--addresses", str(office.table), "--json"]
     result = CliRunner().invoke(invoice_command, arguments, catch_exceptions=False)

@@ -1,16 +1,22 @@
 """The archive of closed (billed) periods. Files never change; a new result becomes a correction.
 
 ``FOLDER/PERIOD`` holds the first bill of a period and ``FOLDER/PERIOD/correction-N`` the later
-ones. Each has ``terms.json``, ``bill.json`` and one JSON file for each member in ``statements``.
+ones. Each has ``terms.json``, ``bill.json``, one JSON file for each member in ``statements``, and
+``closing.json`` unless a deployment or an earlier release wrote it. Every writer holds `locked`.
 
 A *bill* is the set of all members' statements for one period, and its *terms* are the public
 prices, fees, members and allocation rule (``key``) from which it was computed. Its warnings are
 stored as ``remarks``.
 """
 
+import os
 import re
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+import shutil
+import sys
+import threading
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
@@ -18,19 +24,26 @@ from typing import Final, TypeVar
 
 import msgspec
 
+from veilgrid.billing.input_record import InputRecord, changed_reading, lost_meters
 from veilgrid.billing.statements import Bill, Statement
 from veilgrid.billing.terms import TERMS_FORMAT, Assignment, BillingTerms, Member
 from veilgrid.billing.totals import Reconciliation, Totals
 from veilgrid.errors import Finding, InputError
-from veilgrid.files import PRIVATE_FOLDER, atomic_folder
+from veilgrid.files import PRIVATE_FOLDER, atomic_folder, is_temporary, make_folder
+from veilgrid.runtime.posix import wait_for_lock
+from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.reader import format_names
 
 TERMS_FILE: Final = "terms.json"
 BILL_FILE: Final = "bill.json"
 BILL_FORMAT: Final = "veilgrid bill 1"
+RECORD_FILE: Final = "closing.json"
+RECORD_FORMAT: Final = "veilgrid closing 1"
 _TOLERANCE: Final = 2
 """Two computations of one total may differ by this many millionths of its unit."""
-_Stored = TypeVar("_Stored", BillingTerms, Statement, "_BillFile")
+_Stored = TypeVar("_Stored", BillingTerms, Statement, "_BillFile", "ClosingRecord")
+_held_locks: Final[set[tuple[int, Path]]] = set()
+"""The thread and the archive of each lock that this process holds."""
 
 
 class _BillFile(msgspec.Struct, frozen=True):
@@ -41,13 +54,74 @@ class _BillFile(msgspec.Struct, frozen=True):
     warnings: tuple[Finding, ...] = msgspec.field(name="remarks")
 
 
+class ClosingRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """How a revision was closed.
+
+    Attributes
+    ----------
+    inputs
+        How its files were read.
+    is_invoiced
+        Whether the command that closed it was to issue invoices as well.
+    confirmed_names
+        By member, a new name that was confirmed to be that of the same person.
+    """
+
+    format: str = RECORD_FORMAT
+    inputs: InputRecord | None = None
+    is_invoiced: bool = False
+    confirmed_names: dict[str, str] = {}
+
+
 @dataclass(frozen=True)
 class ClosedBill:
-    """An archived bill and its folder; ``is_new`` says whether it has only just been written."""
+    """An archived bill and its folder; ``is_new`` says whether it has only just been written.
+
+    ``confirmed_names`` is that of its `ClosingRecord`.
+    """
 
     bill: Bill
     folder: Path
     is_new: bool
+    confirmed_names: Mapping[str, str] = field(default_factory=dict)
+
+
+@contextmanager
+def locked(archive: Path) -> Iterator[None]:
+    """Create an archive if necessary, and keep other processes and threads from writing to it.
+
+    The temporary folders of a writer that was killed are removed. A thread may lock again.
+    """
+    key = threading.get_ident(), archive.resolve()
+    if key in _held_locks:
+        yield
+        return
+    make_folder(archive)
+    with _exclusive(archive):
+        for path in [*archive.iterdir(), *archive.glob("[!.]*/.*")]:
+            if is_temporary(path.name):
+                shutil.rmtree(path, ignore_errors=True)
+        _held_locks.add(key)
+        try:
+            yield
+        finally:
+            _held_locks.remove(key)
+
+
+@contextmanager
+def _exclusive(folder: Path) -> Iterator[None]:
+    if sys.platform == "win32":  # A folder cannot be opened there.
+        from filelock import FileLock
+
+        with FileLock(folder / ".lock"):
+            yield
+    else:
+        descriptor = os.open(folder, os.O_RDONLY)
+        try:
+            wait_for_lock(descriptor)
+            yield
+        finally:
+            os.close(descriptor)
 
 
 def encode_json(value: object) -> bytes:
@@ -79,6 +153,17 @@ def load_terms(path: Path) -> BillingTerms:
     return load(path, BillingTerms, TERMS_FORMAT)
 
 
+def load_record(folder: Path) -> ClosingRecord | None:
+    """Read how the revision in a folder was closed, if that is recorded."""
+    path = folder / RECORD_FILE
+    return load(path, ClosingRecord, RECORD_FORMAT) if path.exists() else None
+
+
+def period_folders(archive: Path) -> list[Path]:
+    """Return the folders of all closed periods, in the order of their labels."""
+    return sorted(path.parent for path in archive.glob(f"[0-9]*/{BILL_FILE}"))
+
+
 def load_period(period_folder: Path) -> ClosedBill:
     """Read the latest bill of a closed period."""
     return _load_bill(_revision_folders(period_folder)[-1])
@@ -95,10 +180,15 @@ def load_closed(terms: BillingTerms, archive: Path) -> Bill | None:
     return load_period(folder).bill if folder.exists() else None
 
 
+def pinned_names(archive: Path | None) -> list[str]:
+    """Return the names of the meters in the latest closed period that has a record of them."""
+    records = map(load_record, reversed(period_folders(archive) if archive else []))
+    return next((list(record.inputs.meters) for record in records if record and record.inputs), [])
+
+
 def earlier_producers(terms: BillingTerms, archive: Path) -> set[str]:
     """Return the members that fed in more than they drew in the last period before these terms."""
-    folders = [path.parent for path in archive.glob(f"[0-9]*/{BILL_FILE}")]
-    earlier = [folder for folder in folders if folder.name < terms.period()]
+    earlier = [folder for folder in period_folders(archive) if folder.name < terms.period()]
     if not earlier:
         return set()
     bill = load_period(max(earlier)).bill
@@ -123,11 +213,15 @@ def _load_bill(folder: Path) -> ClosedBill:
         revision=stored.revision,
         remarks=stored.warnings,
     )
-    return ClosedBill(bill, folder, is_new=False)
+    record = load_record(folder) or ClosingRecord()
+    return ClosedBill(bill, folder, is_new=False, confirmed_names=record.confirmed_names)
 
 
 def close_period(
-    bill: Bill, archive: Path, render: Callable[[Bill], Mapping[str, bytes]] = lambda _: {}
+    bill: Bill,
+    archive: Path,
+    render: Callable[[Bill], Mapping[str, bytes]] = lambda _: {},
+    same_person: Collection[str] = (),
 ) -> ClosedBill:
     """Store a bill, as a correction if its period is closed, and not at all if nothing changed.
 
@@ -136,20 +230,119 @@ def close_period(
     Raises
     ------
     InputError
-        If the period overlaps another closed period, or a correction leaves out a billed member.
+        As `draft_closing` does.
+    """
+    with locked(archive):
+        closed = draft_closing(bill, archive, same_person)
+        if closed.is_new:
+            store_closing(closed, render, is_invoiced=False)
+    return closed
+
+
+def draft_closing(bill: Bill, archive: Path, same_person: Collection[str] = ()) -> ClosedBill:
+    """Return the revision that is in force once a bill is closed, without writing anything.
+
+    ``same_person`` are the members whose new name is known to be that of the same person.
+
+    Raises
+    ------
+    InputError
+        If the period overlaps another closed period, or a correction leaves out a billed member or
+        has another recipient.
     """
     folder = archive / bill.terms.period()
     check_overlap(bill.terms, archive, folder)
-    if folder.exists():
-        closed = load_period(folder)
-        if _is_unchanged(closed.bill, bill):
-            return replace(
-                closed, bill=replace(closed.bill, remarks=bill.remarks, meters=bill.meters)
-            )
-        bill = _as_correction(bill, closed.bill, folder)
-        folder /= f"correction-{bill.revision}"
-    write_bill(bill, folder, render(bill))
-    return ClosedBill(bill, folder, is_new=True)
+    if not folder.exists():
+        return ClosedBill(bill, folder, is_new=True)
+    revisions = load_revisions(folder)
+    closed = revisions[-1]
+    if _is_unchanged(closed.bill, bill):
+        return replace(closed, bill=replace(closed.bill, remarks=bill.remarks, meters=bill.meters))
+    bill = _as_correction(bill, closed.bill, folder)
+    confirmed = check_recipients(
+        _recipient_names(bill), statement_recipients(revisions), bill.terms.period(), same_person
+    )
+    return ClosedBill(bill, folder / f"correction-{bill.revision}", True, confirmed)
+
+
+def store_closing(
+    closed: ClosedBill, render: Callable[[Bill], Mapping[str, bytes]], *, is_invoiced: bool
+) -> None:
+    """Write a new revision that `draft_closing` has returned under the same lock."""
+    record = ClosingRecord(
+        inputs=closed.bill.inputs,
+        is_invoiced=is_invoiced,
+        confirmed_names=dict(closed.confirmed_names),
+    )
+    write_bill(
+        closed.bill, closed.folder, {**render(closed.bill), RECORD_FILE: encode_json(record)}
+    )
+
+
+def _recipient_names(bill: Bill) -> dict[str, str]:
+    return {s.member: s.recipient.name for s in bill.statements if s.recipient}
+
+
+def statement_recipients(revisions: Sequence[ClosedBill]) -> dict[str, list[str]]:
+    """Return `known_recipients` for the statements of a period."""
+    return known_recipients(
+        [_recipient_names(closed.bill) for closed in revisions],
+        [closed.confirmed_names for closed in revisions],
+    )
+
+
+def known_recipients(
+    addressed: Iterable[Mapping[str, str]], confirmed: Iterable[Mapping[str, str]]
+) -> dict[str, list[str]]:
+    """Return by member the first name that documents were addressed to, and its confirmed others.
+
+    A later name that nobody confirmed does not count, even if an earlier release accepted it.
+    """
+    names: dict[str, list[str]] = {}
+    for by_member in addressed:
+        for member, name in by_member.items():
+            if name not in ("", member):
+                names.setdefault(member, [name])
+    for by_member in confirmed:
+        for member in by_member.keys() & names.keys():
+            names[member].append(by_member[member])
+    return names
+
+
+def check_recipients(
+    names: Mapping[str, str],
+    known: Mapping[str, Sequence[str]],
+    period: str,
+    same_person: Collection[str],
+) -> dict[str, str]:
+    """Check that documents and payments go to those who were billed, and not to a next tenant.
+
+    ``names`` are the new recipients by member. Returns those that ``same_person`` confirms.
+
+    Raises
+    ------
+    InputError
+        With each member whose recipient has changed without a confirmation.
+    """
+    changed = {
+        member: name
+        for member, name in names.items()
+        if member in known and fold_name(name) not in map(fold_name, known[member])
+    }
+    errors = [
+        Finding(
+            "the table of addresses",
+            f"names {name if name not in ('', member) else 'nobody'} for {member}, but {period} "
+            f"was billed to {known[member][0]}",
+            "give a table with that recipient's name, address and bank account; if only the name "
+            f'has changed, add --same-person "{member}"',
+        )
+        for member, name in changed.items()
+        if member not in same_person
+    ]
+    if errors:
+        raise InputError(errors)
+    return changed
 
 
 def write_bill(bill: Bill, folder: Path, further: Mapping[str, bytes]) -> None:
@@ -162,7 +355,36 @@ def write_bill(bill: Bill, folder: Path, further: Mapping[str, bytes]) -> None:
         f"statements/{statement.file_stem}.json": encode_json(statement)
         for statement in bill.statements
     }
-    _write_folder(folder, files | dict(further))
+    is_correction = folder.name.startswith("correction-")
+    with locked(folder.parent.parent if is_correction else folder.parent):
+        _write_folder(folder, files | dict(further))
+
+
+def check_same_reading(bill: Bill, archive: Path, *, confirm_missing: bool) -> None:
+    """Check that a bill reads its files as the latest period up to its own did.
+
+    Raises
+    ------
+    InputError
+        If a meter is read differently, or a member or a column of prices or rates is dropped.
+    """
+    if bill.inputs is None:
+        return
+    folders = [folder for folder in period_folders(archive) if folder.name <= bill.terms.period()]
+    record = load_record(_revision_folders(folders[-1])[-1]) if folders else None
+    pinned = record.inputs if record else None
+    where = str(folders[-1]) if pinned else f"period {bill.terms.period()}"
+    errors = []
+    if changes := changed_reading(pinned, bill.inputs):
+        subject = "read its files differently" if pinned else "would be closed without a price"
+        advice = "check the files and the preview; if that is intended, add --change-terms"
+        errors.append(Finding(where, f"{subject}: {'; '.join(changes)}", advice))
+    if pinned and not confirm_missing and (lost := lost_meters(pinned, bill.inputs)):
+        problem = f"billed {format_names(lost)}, for whom the readings now have no meter"
+        advice = "add the missing files; if these members have left, add --confirm-missing"
+        errors.append(Finding(where, problem, advice))
+    if errors:
+        raise InputError(errors)
 
 
 def check_same_terms(terms: BillingTerms, archive: Path) -> None:
@@ -279,6 +501,7 @@ def _is_unchanged(closed: Bill, new: Bill) -> bool:
     earlier = {statement.member: statement for statement in closed.statements}
     return _agreed_terms(closed.terms) == _agreed_terms(new.terms) and all(
         _has_same_totals(earlier[current.member].totals, current.totals)
+        and current.prepaid_cents == earlier[current.member].prepaid_cents
         and current.issuer in (None, earlier[current.member].issuer)
         and current.recipient in (None, earlier[current.member].recipient)
         for current in new.statements
@@ -307,7 +530,7 @@ def _as_correction(bill: Bill, closed: Bill, folder: Path) -> Bill:
                 statement,
                 number=f"{numbers.get(statement.member) or next(unused)}-C{revision}",
                 corrects=old.number if old else "",
-                previous_cents=old.total_cents if old else 0,
+                previous_cents=old.total_cents - old.prepaid_cents if old else 0,
                 issuer=statement.issuer or (old.issuer if old else None),
                 recipient=statement.recipient or (old.recipient if old else None),
             )

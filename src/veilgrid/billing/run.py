@@ -1,6 +1,6 @@
 """Bill a community from its tables: read the input, compute the totals, and make statements."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import date
 from os import PathLike
@@ -9,19 +9,21 @@ from pathlib import Path
 import msgspec
 
 from veilgrid.billing.addresses import read_addresses, with_addresses
-from veilgrid.billing.archive import earlier_producers, load_closed
+from veilgrid.billing.archive import earlier_producers, load_closed, pinned_names
+from veilgrid.billing.input_record import InputRecord, ignored_rates, meter_aspects
 from veilgrid.billing.inputs import meters, options, prices
 from veilgrid.billing.inputs.members import Contracts, listed_names, read_contracts
 from veilgrid.billing.inputs.options import TableSource
 from veilgrid.billing.readings import raise_errors
 from veilgrid.billing.sharing import SharingKey
-from veilgrid.billing.statements import Bill, make_bill
+from veilgrid.billing.statements import Address, Bill, make_bill
 from veilgrid.billing.terms import POWER_MAX_KW, BillingTerms, Member
 from veilgrid.billing.totals import MeterSeries, compute_totals
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.meters.model import MeterOptions
 from veilgrid.scenario.meters.reader import read_meters
+from veilgrid.scenario.tariff.options import TariffOptions
 from veilgrid.tables.reader import Diagnostics, merge_repeated_findings
 
 
@@ -51,6 +53,10 @@ def bill(
     confirm_missing: bool = False,
     archive: str | PathLike[str] | None = None,
     change_terms: bool = False,
+    buy: str = "",
+    sell: str = "",
+    price_column: str = "",
+    price_unit: str = "",
 ) -> Bill:
     """Bill the members of a community for one period.
 
@@ -95,6 +101,11 @@ def bill(
         The folder of closed periods. It shows who is a producer. A period that is closed in it
         keeps the way in which its shares and missing readings were treated, unless
         ``change_terms`` is true.
+    buy, sell
+        The grid's prices: fixed ones, such as ``"28 ct/kWh"``, or formulas of the price in the
+        tariff, such as ``"market + 17 ct/kWh"``.
+    price_column, price_unit
+        The tariff's column with the market price, and its unit, where the file does not say.
 
     Raises
     ------
@@ -107,16 +118,17 @@ def bill(
     options.check_options(key, vat_percent, power_max_kw, parties)
     tariff_file = None if tariff is None else options.open_table(tariff, "tariff")
     members_file = None if members is None else options.open_table(members, "members")
-    fees = (network_fee, membership_fee)
+    fees = (network_fee, membership_fee, buy, sell)
     currency = prices.find_currency(currency, community_price, fees, tariff_file, diagnostics)
     sources = options.meter_sources(readings)
     listed = listed_names(members_file) if members_file else []
+    folder = None if archive is None else Path(archive)
     is_one_file = len(sources) == 1 and not (isinstance(sources[0], Path) and sources[0].is_dir())
     meter_options = MeterOptions(
         unit=unit,
         zone=zone,
         direction=direction,
-        names=[*listed, *filter(None, [substation])],
+        names=list(dict.fromkeys([*listed, *filter(None, [substation]), *pinned_names(folder)])),
         power_max_kw=power_max_kw,
         # The file of a member that joins or leaves covers only a part of the period.
         allows_gaps=bool(listed) and not is_one_file,
@@ -136,10 +148,33 @@ def bill(
         count = data.horizon.interval_count
         contracts = Contracts(tuple(Member(name, 1.0, 0, count) for name in data.meters))
     else:
-        contracts = read_contracts(members_file, data.horizon, key, diagnostics, currency)
+        contracts = read_contracts(
+            members_file, data.horizon, key, diagnostics, currency, is_local=True
+        )
     if not contracts.members:
         diagnostics.add_error(data.source, "has no column for any member of this period")
     raise_errors(diagnostics)
+    price_terms = prices.read_price_terms(
+        data,
+        tariff_file,
+        currency,
+        diagnostics,
+        grid=TariffOptions(buy=buy, sell=sell, price=price_column, unit=price_unit),
+        shared_only=shared_only,
+        community_price=community_price,
+        network_fee=network_fee,
+        membership_fee=membership_fee,
+        vat_percent=vat_percent,
+    )
+    inputs = InputRecord(
+        meters={
+            name: own for name, own in meter_aspects(understood).items() if name in data.meters
+        },
+        has_member_table=members_file is not None,
+        columns=(*price_terms.columns, *contracts.columns),
+        replaced=price_terms.replaced,
+        ignored=ignored_rates(diagnostics.warnings),
+    )
     terms = BillingTerms(
         community=community,
         currency=currency,
@@ -149,18 +184,8 @@ def bill(
         share_total=contracts.share_total,
         power_max_kw=float(power_max_kw),
         shared_only=shared_only,
-        **prices.read_price_terms(
-            data,
-            tariff_file,
-            currency,
-            diagnostics,
-            community_price=community_price,
-            network_fee=network_fee,
-            membership_fee=membership_fee,
-            vat_percent=vat_percent,
-        ),
+        **price_terms.fields,
     )
-    folder = None if archive is None else Path(archive)
     closed = None if folder is None or change_terms else load_closed(terms, folder)
     terms = _settle_scope(terms, closed, diagnostics)
     diagnostics.warnings += prices.losing_price_warnings(terms)
@@ -183,15 +208,28 @@ def bill(
         producers=tuple(producers),
         separate_directions=any(own.two_way_kwh is not None for own in series.values()),
     )
-    address_by_member = {}
-    if addresses is not None:
-        names = [member.name for member in terms.members]
-        address_by_member = read_addresses(
-            options.open_table(addresses, "addresses"), names, diagnostics
-        )
+    address_by_member = _read_addresses(addresses, terms, diagnostics)
     warnings = list(dict.fromkeys(merge_repeated_findings(diagnostics.warnings)))
     result = _compute(terms, series, substation_kwh, warnings, parties, seed)
-    return replace(with_addresses(result, address_by_member), meters=tuple(understood))
+    result = _with_advances(with_addresses(result, address_by_member), contracts.advance_cents)
+    return replace(result, meters=tuple(understood), inputs=inputs)
+
+
+def _read_addresses(
+    table: "TableSource | None", terms: BillingTerms, diagnostics: Diagnostics
+) -> dict[str, Address]:
+    if table is None:
+        return {}
+    names = [member.name for member in terms.members]
+    return read_addresses(options.open_table(table, "addresses"), names, diagnostics)
+
+
+def _with_advances(result: Bill, advance_cents: Mapping[str, int]) -> Bill:
+    statements = tuple(
+        msgspec.structs.replace(own, advance_cents=advance_cents.get(own.member, msgspec.UNSET))
+        for own in result.statements
+    )
+    return replace(result, statements=statements)
 
 
 def _check_correction(

@@ -18,9 +18,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
+from veilgrid.billing.input_record import InputRecord
 from veilgrid.billing.protocol import Proof
 from veilgrid.billing.rates import MemberRates, RateTable, VatClass
-from veilgrid.billing.terms import BillingTerms
+from veilgrid.billing.terms import BillingTerms, Member
 from veilgrid.billing.totals import MICRO, PeriodTotals, Reconciliation, Totals
 from veilgrid.errors import Finding
 
@@ -84,11 +85,14 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     missing
         Why all of the member's readings were replaced by an estimate; empty if they were not.
     corrects, previous_cents
-        The number and the total of the statement that this one corrects.
+        The number of the statement that this one corrects, and its total less its advance payments.
     proof
         The signed result of the computing parties, if the totals were computed under MPC.
     issuer, recipient
         The addresses, if the operator has stated them. The parties do not sign them.
+    advance_cents
+        The member's advance payments for the period, if the operator has stated any member's. They
+        are not among the terms, which all members see.
     """
 
     format: str = STATEMENT_FORMAT
@@ -106,6 +110,12 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     proof: Proof | None = None
     issuer: Address | None = None
     recipient: Address | None = None
+    advance_cents: int | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def prepaid_cents(self) -> int:
+        """The advance payments, or zero."""
+        return 0 if self.advance_cents is msgspec.UNSET else self.advance_cents
 
     @property
     def net_cents(self) -> int:
@@ -114,8 +124,8 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def due_cents(self) -> int:
-        """The amount that remains to be paid after the earlier statements of the period."""
-        return self.total_cents - self.previous_cents
+        """The amount that remains to be paid after advance payments and earlier statements."""
+        return self.total_cents - self.prepaid_cents - self.previous_cents
 
     @property
     def file_stem(self) -> str:
@@ -134,6 +144,7 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
             "net": self.net_cents,
             "vat": self.vat_cents,
             "total": self.total_cents,
+            **({} if self.advance_cents is msgspec.UNSET else {"prepaid": self.advance_cents}),
             "previously_billed": self.previous_cents,
             "due": self.due_cents,
             "total_alone": self.alone_cents,
@@ -162,6 +173,8 @@ class Bill:
         Warnings about the input, estimates, and a difference at the substation.
     meters
         What the meter reader understood of each meter. It is not archived.
+    inputs
+        How the files were read. The archive compares it with the record of the period before.
     """
 
     terms: BillingTerms = field(repr=False)
@@ -170,6 +183,7 @@ class Bill:
     revision: int = 0
     remarks: tuple[Finding, ...] = ()
     meters: tuple[dict[str, Any], ...] = field(default=(), repr=False)
+    inputs: InputRecord | None = field(default=None, repr=False)
 
     @property
     def members(self) -> "pd.DataFrame":
@@ -429,6 +443,16 @@ def make_bill(
             *substation_warnings(totals.reconciliation),
         ),
     )
+
+
+def metering_points(member: Member) -> tuple[str, ...]:
+    """Return the meters that the terms name for a member, with its part of those that it shares."""
+    names = (
+        own.meter if own.part is None else f"{own.meter} ({100 * own.part:g} %)"
+        for own in member.assignments
+    )
+    points = tuple(dict.fromkeys(names))
+    return () if points == (member.name,) else points
 
 
 def small_group_warnings(terms: BillingTerms) -> list[Finding]:

@@ -46,6 +46,8 @@ class Assignment(msgspec.Struct, frozen=True, omit_defaults=True):
         The member's own tariff.
     vat_percent, credit_vat_percent
         The tax on charges, and on credits for feed-in.
+    part
+        The part of the meter's readings that is the member's, if several members share the meter.
     """
 
     meter: str
@@ -60,6 +62,7 @@ class Assignment(msgspec.Struct, frozen=True, omit_defaults=True):
     sell: float | None = None
     vat_percent: float | None = None
     credit_vat_percent: float | None = None
+    part: float | None = None
 
 
 class Member(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -211,6 +214,15 @@ class BillingTerms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
             for assignment in connection.assignments:
                 mask[row, assignment.first : assignment.end] = True
         return mask
+
+    def connection_parts(self) -> Floats:
+        """Return each connection's part of its meter's readings, (connections, intervals)."""
+        connections = self.connections()
+        parts = np.zeros((len(connections), self.horizon.interval_count))
+        for row, connection in enumerate(connections):
+            for own in connection.assignments:
+                parts[row, own.first : own.end] = 1.0 if own.part is None else own.part
+        return parts
 
     def membership_mask(self) -> NDArray[np.bool_]:
         """Return which members belong to the community, with shape (members, intervals)."""

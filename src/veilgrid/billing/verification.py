@@ -78,6 +78,8 @@ def verify_statement(
         by_name = series if isinstance(series, Mapping) else {statement.member: series}
         problems = _check_readings(statement, table, rates, by_name)
         result.record(problems, "the energy drawn and fed in matches your readings")
+    if statement.prepaid_cents:
+        result.unchecked.append("the advance payments: compare them with your bank statements")
     if statement.corrects or statement.previous_cents:
         result.unchecked.append(f"the amount billed before: compare it with {statement.corrects}")
     return result

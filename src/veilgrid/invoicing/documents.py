@@ -61,6 +61,12 @@ class Previous(msgspec.Struct, frozen=True):
     total_cents: int
     charges: Section
     credits: Section
+    prepaid_cents: int = 0
+
+    @property
+    def claimed_cents(self) -> int:
+        """The amount that was claimed, or paid out if it is negative."""
+        return self.total_cents - self.prepaid_cents
 
 
 class Invoice(msgspec.Struct, frozen=True, kw_only=True):
@@ -86,6 +92,8 @@ class Invoice(msgspec.Struct, frozen=True, kw_only=True):
     is_estimated: bool
     has_mean_prices: bool
     file_name: str
+    prepaid_cents: int = 0
+    metering_points: tuple[str, ...] = ()
 
     @property
     def kind(self) -> Kind:
@@ -98,8 +106,9 @@ class Invoice(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def due_cents(self) -> int:
-        """The amount that remains to be paid after the corrected document."""
-        return self.total_cents - (self.previous.total_cents if self.previous else 0)
+        """The amount that remains to be paid after advance payments and the corrected document."""
+        claimed = self.previous.claimed_cents if self.previous else 0
+        return self.total_cents - self.prepaid_cents - claimed
 
     @property
     def method(self) -> Method:

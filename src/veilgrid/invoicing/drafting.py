@@ -1,15 +1,21 @@
 """Decide which documents and payments a bill needs, given those that have been issued."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import date, timedelta
 
 import msgspec
 
 from veilgrid.billing.addresses import ISSUER
-from veilgrid.billing.statements import Address, Bill, Statement
+from veilgrid.billing.archive import (
+    ClosedBill,
+    check_recipients,
+    known_recipients,
+    statement_recipients,
+)
+from veilgrid.billing.statements import Address, Bill, Statement, metering_points
 from veilgrid.billing.terms import BillingTerms
-from veilgrid.errors import Finding, InputError, invariant
+from veilgrid.errors import Finding, invariant
 from veilgrid.invoicing.contacts import Contact
 from veilgrid.invoicing.documents import Invoice, Previous, has_mean_prices, sections
 from veilgrid.invoicing.register import Batch
@@ -45,11 +51,6 @@ def draft_batch(
         All earlier batches of the register, of any period.
     contacts, dates
         The rows of the table of addresses, and the dates of the new documents.
-
-    Raises
-    ------
-    InputError
-        A correction would claim money from, or pay it to, somebody other than its recipient.
     """
     terms = bill.terms
     own = [batch for batch in batches if batch.period == terms.period()]
@@ -67,11 +68,11 @@ def draft_batch(
         previous, last = None, latest.get(statement.member)
         if settled and (old := earlier.get(statement.member)):
             number, issued = (last.number, last.issued) if last else (old.number, None)
-            previous = Previous(number, issued, old.total_cents, *sections(old, settled.terms))
+            old_sections = sections(old, settled.terms)
+            previous = Previous(number, issued, old.total_cents, *old_sections, old.prepaid_cents)
         number = f"{dates.issued.year}-{count + len(invoices) + 1:05}"
         invoice = _invoice(statement, terms, number, dates, complete, previous)
         if _is_needed(invoice, last):
-            _check_recipient(invoice, last)
             invoices.append(invoice)
     ordered = {payment.invoice for batch in own for payment in batch.payments if payment.file}
     left_out = [
@@ -97,8 +98,53 @@ def draft_batch(
         issued=dates.issued,
         contacts=complete,
         invoices=tuple(invoices),
-        payments=tuple(payments),
+        payments=tuple(_hold_counter_payments(payments)),
     )
+
+
+def _hold_counter_payments(payments: Sequence[Payment]) -> list[Payment]:
+    """Keep a payment out of the SEPA files while one that it partly reverses is left out."""
+    left_out: dict[tuple[str, bool], Payment] = {}
+    result = []
+    for payment in payments:
+        reversed_payment = left_out.get((payment.member, payment.cents < 0))
+        if payment.faults:
+            left_out[payment.member, payment.cents > 0] = payment
+        elif payment.file and reversed_payment:
+            problem = f"reverses a part of {reversed_payment.invoice}, which is in no SEPA file"
+            advice = "repair the bank details, or settle both documents by hand"
+            fault = Finding(f"document {payment.invoice}", problem, advice)
+            payment = msgspec.structs.replace(payment, file="", faults=(fault,))
+        result.append(payment)
+    return result
+
+
+def with_checked_recipients(
+    batch: Batch,
+    own: Sequence[Batch],
+    revisions: Sequence[ClosedBill],
+    same_person: Collection[str],
+) -> Batch:
+    """Check that a batch's documents and payment orders go to those who were billed.
+
+    These are the recipients of the period's earlier batches (``own``), or else of its statements.
+    The result records the new names that ``same_person`` confirms.
+
+    Raises
+    ------
+    InputError
+        With each member whose recipient has changed without a confirmation.
+    """
+    invoiced = known_recipients(
+        [{i.member: i.recipient.address.name for i in other.invoices} for other in own],
+        [source.confirmed_names for source in (*revisions, *own)],
+    )
+    members = [invoice.member for invoice in batch.invoices]
+    members += [payment.member for payment in batch.payments if payment.file]
+    names = {member: batch.contacts[member].address.name for member in members}
+    known = statement_recipients(revisions) | invoiced
+    confirmed = check_recipients(names, known, batch.period, same_person)
+    return msgspec.structs.replace(batch, confirmed_names=confirmed)
 
 
 def _named(contact: Contact, default_name: str) -> Contact:
@@ -143,6 +189,8 @@ def _invoice(
         is_estimated=bool(statement.missing or statement.totals.estimated_intervals),
         has_mean_prices=has_mean_prices(terms, member),
         file_name=f"{number}{statement.file_stem.removeprefix(statement.number)}.pdf",
+        prepaid_cents=statement.prepaid_cents,
+        metering_points=metering_points(member),
     )
 
 
@@ -156,18 +204,6 @@ def _is_needed(invoice: Invoice, last: Invoice | None) -> bool:
     if any(invoice.vat_due()):
         return True
     return last is not None and _legal_details(invoice) != _legal_details(last)
-
-
-def _check_recipient(invoice: Invoice, last: Invoice | None) -> None:
-    """Reject another name on a correction that moves money: it may be that of the next tenant."""
-    name = invoice.recipient.address.name
-    if last and invoice.due_cents and last.recipient.address.name not in (name, last.member):
-        problem = (
-            f"names {name} for {invoice.member}, but the correction of {last.number} concerns "
-            f"{last.recipient.address.name}"
-        )
-        advice = "give a table with that recipient's name, address and bank account"
-        raise InputError([Finding("the table of addresses", problem, advice)])
 
 
 def _legal_details(invoice: Invoice) -> list[object]:
@@ -191,6 +227,11 @@ def batch_warnings(batch: Batch) -> list[Finding]:
             i
             for i in invoices
             if any(rate.vat_cents for rate in i.credits.vat) and not i.recipient.address.tax_number
+        ],
+        "have no vat note, which says why a credit note has no VAT": [
+            i
+            for i in invoices
+            if any(not rate.percent for rate in i.credits.vat) and not i.recipient.vat_note
         ],
     }
     for problem, affected in lacks.items():

@@ -6,7 +6,7 @@ from typing import Final
 from veilgrid.errors import SetupError
 
 INSTALL_COMMAND: Final = 'pip install "veilgrid[invoices]"'
-_MODULES: Final = ("filelock", "fpdf", "pymupdf_fonts", "sepaxml", "stdnum")
+_MODULES: Final = ("fpdf", "pymupdf_fonts", "sepaxml", "stdnum")
 
 
 def is_installed() -> bool:

@@ -1,6 +1,6 @@
 """Issue the invoices and payment files of a closed period."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
@@ -9,14 +9,14 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 from veilgrid.billing.addresses import ISSUER
-from veilgrid.billing.archive import BILL_FILE, load_revisions
+from veilgrid.billing.archive import BILL_FILE, ClosedBill, load_revisions, locked
 from veilgrid.billing.statements import Bill
-from veilgrid.errors import Finding, InputError
+from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.invoicing.contacts import Contact, read_contacts
 from veilgrid.invoicing.documents import Invoice
-from veilgrid.invoicing.drafting import Dates, batch_warnings, draft_batch
+from veilgrid.invoicing.drafting import Dates, batch_warnings, draft_batch, with_checked_recipients
 from veilgrid.invoicing.extra import require_extra
-from veilgrid.invoicing.register import REGISTER_FOLDER, Batch, load_batches, locked, store_batch
+from veilgrid.invoicing.register import REGISTER_FOLDER, Batch, load_batches, store_batch
 from veilgrid.invoicing.sepa import payments_csv, sepa_files
 from veilgrid.tables.reader import Diagnostics, csv_text
 
@@ -69,6 +69,19 @@ class IssuedInvoices:
         }
 
 
+@dataclass(frozen=True)
+class InvoiceDraft:
+    """A period's invoices, checked and rendered, and the files of the batch that it still lacks."""
+
+    issued: IssuedInvoices
+    files: Mapping[str, bytes]
+
+    def store(self) -> None:
+        """Write the new batch, if there is one. The archive must still be locked."""
+        if self.issued.is_new:
+            store_batch(self.issued.register, self.issued.batches[-1], self.files)
+
+
 def issue_invoices(
     period_folder: str | PathLike[str],
     addresses: str | PathLike[str] | None = None,
@@ -77,6 +90,7 @@ def issue_invoices(
     due_days: int = DUE_DAYS,
     amount: Amount | None = None,
     preview: bool = False,
+    same_person: Collection[str] = (),
 ) -> IssuedInvoices:
     """Issue the documents and payment files that a closed period still lacks.
 
@@ -96,6 +110,8 @@ def issue_invoices(
         ``full`` total, or only the ``difference`` of the last correction.
     preview
         Check everything, but write nothing.
+    same_person
+        The members whose new name in the table is that of the person who was billed.
 
     Raises
     ------
@@ -106,35 +122,58 @@ def issue_invoices(
     """
     require_extra()
     folder = _period_folder(Path(period_folder))
-    bills = [closed.bill for closed in load_revisions(folder)]
+    dates = document_dates(issue_date, due_days)
+    table = None if addresses is None else Path(addresses)
+    try:
+        with nullcontext() if preview else locked(folder.parent):
+            draft = draft_invoices(
+                folder, load_revisions(folder), table, dates, amount, same_person
+            )
+            if not preview:
+                draft.store()
+    except OSError as error:
+        register = folder.parent / REGISTER_FOLDER
+        raise SetupError(f"cannot write invoices to {register}: {error}") from None
+    return draft.issued
+
+
+def draft_invoices(
+    folder: Path,
+    revisions: Sequence[ClosedBill],
+    addresses: Path | None,
+    dates: Dates,
+    amount: Amount | None = None,
+    same_person: Collection[str] = (),
+) -> InvoiceDraft:
+    """Check and render what `issue_invoices` writes. The last revision need not be stored yet."""
+    bills = [closed.bill for closed in revisions]
     bill, register = bills[-1], folder.parent / REGISTER_FOLDER
     if len(bill.statements) < len(bill.terms.members):
         problem = "has the statements of some members only"
         raise InputError([Finding(str(folder), problem, "use the operator's archive")])
-    dates, diagnostics = _dates(issue_date, due_days), Diagnostics()
-    contacts = None if addresses is None else _contacts(Path(addresses), bill, dates, diagnostics)
-    with nullcontext() if preview else locked(register):
-        batches = load_batches(register)
-        own = [batch for batch in batches if batch.period == bill.terms.period()]
-        if contacts is None and not own:
-            raise InputError([Finding("--addresses", "is needed for a period's first invoices")])
-        settled = _settled_bill(bills, own, amount, folder)
-        batch = draft_batch(bill, settled, batches, contacts or own[-1].contacts, dates)
-        warnings = [*diagnostics.warnings, *batch_warnings(batch)]
-        if own and not batch.invoices and not any(payment.file for payment in batch.payments):
-            return IssuedInvoices(register, tuple(own), False, tuple(warnings))
-        _check_sequence(batch, batches, register)
-        files, file_warnings = _files(batch)
-        if not preview:
-            store_batch(register, batch, files)
-    return IssuedInvoices(register, (*own, batch), True, (*warnings, *file_warnings))
+    diagnostics = Diagnostics()
+    contacts = None if addresses is None else _contacts(addresses, bill, dates, diagnostics)
+    batches = load_batches(register)
+    own = [batch for batch in batches if batch.period == bill.terms.period()]
+    if contacts is None and not own:
+        raise InputError([Finding("--addresses", "is needed for a period's first invoices")])
+    settled = _settled_bill(bills, own, amount, folder)
+    batch = draft_batch(bill, settled, batches, contacts or own[-1].contacts, dates)
+    batch = with_checked_recipients(batch, own, revisions, same_person)
+    warnings = [*diagnostics.warnings, *batch_warnings(batch)]
+    if own and not batch.invoices and not any(payment.file for payment in batch.payments):
+        return InvoiceDraft(IssuedInvoices(register, tuple(own), False, tuple(warnings)), {})
+    _check_sequence(batch, batches, register)
+    files, file_warnings = _files(batch)
+    issued = IssuedInvoices(register, (*own, batch), True, (*warnings, *file_warnings))
+    return InvoiceDraft(issued, files)
 
 
 def check_details(
     bill: Bill, addresses: Path, issue_date: date | None = None, due_days: int = DUE_DAYS
 ) -> list[Finding]:
     """Return the warnings that the first invoices of a bill would carry."""
-    dates, diagnostics = _dates(issue_date, due_days), Diagnostics()
+    dates, diagnostics = document_dates(issue_date, due_days), Diagnostics()
     batch = draft_batch(bill, None, (), _contacts(addresses, bill, dates, diagnostics), dates)
     return [*diagnostics.warnings, *batch_warnings(batch)]
 
@@ -153,7 +192,8 @@ def _today() -> date:
     return datetime.now().astimezone().date()
 
 
-def _dates(issue_date: date | None, due_days: int) -> Dates:
+def document_dates(issue_date: date | None, due_days: int) -> Dates:
+    """Return the date of issue and the due date, or raise an `InputError` if one is implausible."""
     issued = issue_date or _today()
     if not 1 <= due_days <= 365:
         raise InputError([Finding("--due-days", f"is {due_days}", "give 1 to 365")])
@@ -211,7 +251,7 @@ def _files(batch: Batch) -> tuple[dict[str, bytes], list[Finding]]:
     from veilgrid.invoicing.pdf import render_pdfs
 
     files, warnings = render_pdfs(batch.invoices)
-    files |= sepa_files(batch.payments, batch.contacts[ISSUER])
+    files |= sepa_files(batch.payments, batch.contacts[ISSUER], batch.issued)
     files["payments.csv"] = payments_csv(batch.payments).encode()
     files["journal.csv"] = _journal_csv(batch.invoices).encode()
     if past := [p.due for p in batch.payments if p.file and p.due <= _today()]:
@@ -231,6 +271,9 @@ def _journal_csv(invoices: Sequence[Invoice]) -> str:
             for side, rates in zip(("charges", "credits"), invoice.vat_due(), strict=True)
             for rate in rates
         ]
+        deducted_before = invoice.previous.prepaid_cents if invoice.previous else 0
+        if advance := invoice.prepaid_cents - deducted_before:
+            entries.append(("prepaid", "", -advance, 0))
         rounding = invoice.due_cents - sum(net + vat for *_, net, vat in entries)
         if rounding or not entries:
             entries.append(("rounding", "", rounding, 0))

@@ -55,7 +55,7 @@ def render_pdfs(invoices: Sequence[Invoice]) -> tuple[dict[str, bytes], list[Fin
 
 def _write_font(name: str, characters: set[int], path: Path) -> set[int]:
     """Write a font with only these characters, which loads much faster; return those it has."""
-    font = TTFont(io.BytesIO(pymupdf_fonts.myfont(name)))
+    font = TTFont(io.BytesIO(pymupdf_fonts.myfont(name)), recalcTimestamp=False)
     options = subset.Options(layout_features=[], hinting=False, notdef_outline=True)
     options.drop_tables += ["GSUB", "GPOS", "GDEF", "TTFA"]
     subsetter = subset.Subsetter(options)
@@ -92,6 +92,9 @@ class _Document(FPDF):
             key = "corrects_invoice" if previous.issued else "corrects_statement"
             issued = previous.issued and self._date(previous.issued)
             self._paragraph(texts[key].format(number=previous.number, issued=issued))
+        if invoice.metering_points:
+            label = texts["metering_points" if invoice.metering_points[1:] else "metering_point"]
+            self._paragraph(f"{label}: {', '.join(invoice.metering_points)}")
         self._section("charges", invoice.charges, invoice.issuer, 1)
         self._section("credits", invoice.credits, invoice.recipient, -1)
         self._changes()
@@ -279,9 +282,13 @@ class _Document(FPDF):
                 ("rounding", invoice.rounding_cents),
             ]
             amounts = [(key, cents) for key, cents in amounts if cents]
+        if invoice.previous or invoice.prepaid_cents:
+            amounts.append(("total", invoice.total_cents))
+        if invoice.prepaid_cents:
+            amounts.append(("prepaid", -invoice.prepaid_cents))
         if previous := invoice.previous:
-            key = "previous_credit" if previous.total_cents < 0 else "previous_charge"
-            amounts += [("total", invoice.total_cents), (key, -previous.total_cents)]
+            key = "previous_credit" if previous.claimed_cents < 0 else "previous_charge"
+            amounts.append((key, -previous.claimed_cents))
         rows = [[texts[key], self._money(cents)] for key, cents in amounts]
         label = texts["to_receive" if invoice.due_cents < 0 else "to_pay"]
         rows.append([label, self._money(abs(invoice.due_cents))])

@@ -5,8 +5,7 @@ It is written in one step and never changes, so a failure cannot leave a gap in 
 """
 
 import re
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from datetime import date, datetime
 from pathlib import Path
 from typing import Final
@@ -14,8 +13,8 @@ from typing import Final
 import msgspec
 
 from veilgrid.billing.archive import encode_json
-from veilgrid.errors import Finding, InputError, SetupError
-from veilgrid.files import PRIVATE_FOLDER, atomic_folder, sync_folder, write_file
+from veilgrid.errors import Finding, InputError
+from veilgrid.files import PRIVATE_FOLDER, atomic_folder, make_folder, sync_folder, write_file
 from veilgrid.invoicing.contacts import Contact
 from veilgrid.invoicing.documents import Invoice
 from veilgrid.invoicing.sepa import Payment
@@ -23,7 +22,6 @@ from veilgrid.invoicing.sepa import Payment
 REGISTER_FOLDER: Final = "invoices"
 BATCH_FILE: Final = "batch.json"
 BATCH_FORMAT: Final = "veilgrid invoices 1"
-_LOCK_TIMEOUT_S: Final = 300
 
 
 class Batch(msgspec.Struct, frozen=True, kw_only=True):
@@ -37,6 +35,8 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
         The bill or correction that was invoiced, and its members' totals in cents.
     contacts
         The details of the issuer and the members at that time.
+    confirmed_names
+        By member, a new name that was confirmed to be that of the same person.
     """
 
     format: str = BATCH_FORMAT
@@ -50,24 +50,12 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
     contacts: dict[str, Contact]
     invoices: tuple[Invoice, ...]
     payments: tuple[Payment, ...]
+    confirmed_names: dict[str, str] = {}
 
     @property
     def folder_name(self) -> str:
         """The name of the batch's folder in the register."""
         return f"{self.index:04}_{self.period}"
-
-
-@contextmanager
-def locked(register: Path) -> Iterator[None]:
-    """Create the register if necessary, and keep other processes from issuing invoices in it."""
-    from filelock import FileLock
-
-    try:
-        register.mkdir(PRIVATE_FOLDER, exist_ok=True)
-        with FileLock(register / ".lock", timeout=_LOCK_TIMEOUT_S):
-            yield
-    except OSError as error:
-        raise SetupError(f"cannot write invoices to {register}: {error}") from None
 
 
 def load_batches(register: Path) -> list[Batch]:
@@ -107,8 +95,9 @@ def load_batches(register: Path) -> list[Batch]:
 def store_batch(register: Path, batch: Batch, files: Mapping[str, bytes]) -> Path:
     """Write a batch with its files, flushed to the disk, and return its folder."""
     folder = register / batch.folder_name
+    make_folder(register, mode=PRIVATE_FOLDER)
     with atomic_folder(folder, mode=PRIVATE_FOLDER) as staging_folder:
         for name, content in {**files, BATCH_FILE: encode_json(batch)}.items():
-            write_file(staging_folder / name, content, durable=True)
+            write_file(staging_folder / name, content, durable=False)  # The folder is flushed.
     sync_folder(register)
     return folder

@@ -1,5 +1,6 @@
 """Payments, and their SEPA files: direct debits as pain.008, credit transfers as pain.001."""
 
+import hashlib
 import re
 import unicodedata
 from collections.abc import Sequence
@@ -87,14 +88,45 @@ def sepa_text(text: str, length: int) -> str:
     return " ".join(re.sub(r"[^A-Za-z0-9?:().,'+-]", " ", latin).split())[:length].strip()
 
 
-def sepa_files(payments: Sequence[Payment], issuer: Contact) -> dict[str, bytes]:
-    """Return the SEPA files by name. Each has been validated against its schema."""
+def sepa_files(payments: Sequence[Payment], issuer: Contact, day: date) -> dict[str, bytes]:
+    """Return the SEPA files by name, dated ``day``. Each has been validated against its schema."""
+    from sepaxml.validation import try_valid_xml
+
     files = {}
     for name in sorted({payment.file for payment in payments} - {""}):
         group = [payment for payment in payments if payment.file == name]
-        write = _direct_debits if group[0].method == "direct_debit" else _credit_transfers
-        files[name] = write(group, issuer)
+        if group[0].method == "direct_debit":
+            root, schema = _direct_debits(group, issuer), DEBIT_SCHEMA
+        else:
+            root, schema = _credit_transfers(group, issuer), TRANSFER_SCHEMA
+        _identify(root, hashlib.sha256(msgspec.json.encode([issuer, group])).hexdigest(), day)
+        files[name] = _serialise(root)
+        try_valid_xml(files[name], schema)
     return files
+
+
+def _identify(root: ElementTree.Element, digest: str, day: date) -> None:
+    """Replace the library's random identifiers and its time by values that follow from the content.
+
+    The same payments then always give the same file, which a bank recognises as a duplicate.
+    """
+    identifier = f"{day:%Y%m%d}-{digest[:20]}"
+    for element in root.iterfind(".//{*}MsgId"):
+        element.text = identifier
+    for element in root.iterfind(".//{*}CreDtTm"):
+        element.text = f"{day}T00:00:00"
+    for number, element in enumerate(root.iterfind(".//{*}PmtInfId"), 1):
+        element.text = f"{identifier}-{number}"
+
+
+def _serialise(root: ElementTree.Element) -> bytes:
+    """Write a document with a default namespace, because some banks reject prefixes."""
+    namespace = root.tag.removesuffix("Document")
+    for element in root.iter():
+        element.tag = element.tag.removeprefix(namespace)
+    root.set("xmlns", namespace.strip("{}"))
+    content: bytes = ElementTree.tostring(root, "UTF-8", xml_declaration=True)
+    return content
 
 
 def _account(contact: Contact) -> dict[str, Any]:
@@ -110,7 +142,7 @@ def _transaction(payment: Payment) -> dict[str, Any]:
     }
 
 
-def _direct_debits(payments: Sequence[Payment], issuer: Contact) -> bytes:
+def _direct_debits(payments: Sequence[Payment], issuer: Contact) -> ElementTree.Element:
     from sepaxml import SepaDD
 
     settings = {
@@ -128,12 +160,11 @@ def _direct_debits(payments: Sequence[Payment], issuer: Contact) -> bytes:
             "mandate_date": payment.contact.mandate_date,
         }
         document.add_payment(_transaction(payment) | mandate)
-    return bytes(document.export(validate=True))
+    return ElementTree.fromstring(document.export(validate=False))  # noqa: S314 - our own output
 
 
-def _credit_transfers(payments: Sequence[Payment], issuer: Contact) -> bytes:
+def _credit_transfers(payments: Sequence[Payment], issuer: Contact) -> ElementTree.Element:
     from sepaxml import SepaTransfer
-    from sepaxml.validation import try_valid_xml
 
     settings = {"batch": True, "currency": "EUR"}
     document = SepaTransfer(_account(issuer) | settings, schema=TRANSFER_SCHEMA)
@@ -146,12 +177,7 @@ def _credit_transfers(payments: Sequence[Payment], issuer: Contact) -> bytes:
         if len(bank) == 0:
             other = ElementTree.SubElement(bank, f"{namespace}Othr")
             ElementTree.SubElement(other, f"{namespace}Id").text = "NOTPROVIDED"
-    for element in root.iter():
-        element.tag = element.tag.removeprefix(namespace)
-    root.set("xmlns", namespace.strip("{}"))
-    content: bytes = ElementTree.tostring(root, "UTF-8", xml_declaration=True)
-    try_valid_xml(content, TRANSFER_SCHEMA)
-    return content
+    return root
 
 
 def payments_csv(payments: Sequence[Payment]) -> str:

@@ -6,7 +6,7 @@ been archived; after that it can only be corrected.
 """
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from datetime import date, timedelta
 from functools import cache
 from os import PathLike
@@ -21,6 +21,7 @@ from veilgrid.billing.statements import (
     Bill,
     Statement,
     line_vat_percent,
+    metering_points,
     saving_baseline,
     vat_by_rate,
 )
@@ -49,18 +50,22 @@ KEY_DESCRIPTIONS: Final = {
 """How each sharing key allocates the feed-in, as a phrase for the statements."""
 
 
-def save_bill(bill: Bill, folder: str | PathLike[str]) -> ClosedBill:
+def save_bill(
+    bill: Bill, folder: str | PathLike[str], *, same_person: Collection[str] = ()
+) -> ClosedBill:
     """Close the bill's period in an archive folder, with statements and the operator's table.
 
     A closed period never changes. If the bill differs from the stored one, it is saved as a
     correction. The result has the ``bill`` that is now in force and its ``folder``.
+    ``same_person`` are the members whose new name is that of the person who was billed.
 
     Raises
     ------
     InputError
-        If the period overlaps another closed period, or a correction leaves out a billed member.
+        If the period overlaps another closed period, or a correction leaves out a billed member or
+        has another recipient.
     """
-    return close_period(bill, Path(folder), render_files)
+    return close_period(bill, Path(folder), render_files, same_person)
 
 
 def render_files(bill: Bill) -> dict[str, bytes]:
@@ -128,6 +133,7 @@ def statement_html(statement: Statement, terms: BillingTerms) -> str:
         line_vat_percent=lambda line: line_vat_percent(line, terms),
         baseline=saving_baseline(terms),
         has_mean_prices=has_mean_prices(terms, member),
+        metering_points=metering_points(member),
         labels=LABELS,
         key_description=KEY_DESCRIPTIONS[terms.key],
     )
@@ -184,7 +190,8 @@ def statement_csv(statement: Statement, terms: BillingTerms) -> str:
         taxes.insert(0, ("vat", terms.vat_percent, 0))
     rows += [(name, f"{rate:g}", "%", "", f"{cents / 100:.2f}") for name, rate, cents in taxes]
     comparison = ("total_alone", "saving") if terms.has_tariff else ()
-    for name in ("total", "previously_billed", "due", *comparison):
+    advance = ("prepaid",) if "prepaid" in amounts else ()
+    for name in ("total", *advance, "previously_billed", "due", *comparison):
         rows.append((name, "", "", "", f"{amounts[name]:.2f}"))
     header = ("number", "member", "period", "item", "quantity", "unit", "price", "amount")
     head = (statement.number, statement.member, terms.period())

@@ -20,6 +20,7 @@ from veilgrid.scenario.downloads.series import AlignedColumn, ParsedPart, read_p
 from veilgrid.scenario.downloads.sources import TARIFF_FILE, SourceOptions, section_header
 from veilgrid.scenario.downloads.time_columns import TIME_ALIASES, TIME_COLUMNS
 from veilgrid.scenario.resample import RowAlignment, read_values
+from veilgrid.scenario.tariff.table import PRICE_ALIASES, without_notes
 from veilgrid.tables.reader import (
     Diagnostics,
     HeaderMatcher,
@@ -39,17 +40,6 @@ _UNIT_TEMPLATES: Final = {
     "mvarh": "{}varh",
 }
 """The standard units, as templates for the prefix of a scenario's ``power_unit``."""
-_PRICE_ALIASES: Final = {
-    "buy": (
-        *("price", "buy price", "import", "import price", "purchase price", "energy price"),
-        *("day-ahead price", "spot price", "bezug", "bezugspreis", "arbeitspreis", "strompreis"),
-    ),
-    "sell": (
-        *("sell price", "export", "export price", "feed-in", "feed-in price", "feed-in tariff"),
-        *("einspeisung", "einspeisepreis", "einspeisevergütung"),
-    ),
-}
-"""Common names of the columns of a tariff."""
 _SINGLE_MEMBER: Final = "home"
 """The name of the member if the load table is one meter's export and no owner is known."""
 
@@ -140,7 +130,7 @@ class PartialScenario:
         """
         names: list[str] = []
         diagnostics = Diagnostics()
-        for source, data_file in self._sources_of(file):
+        for source, data_file in self.sources_of(file):
             if source.columns:
                 names += source.columns
                 continue
@@ -210,7 +200,7 @@ class PartialScenario:
             aliases={
                 column: [alias for alias in aliases if alias not in names]
                 for column, aliases in (
-                    TIME_ALIASES | (_PRICE_ALIASES if "buy" in required else {})
+                    TIME_ALIASES | (PRICE_ALIASES if "buy" in required else {})
                 ).items()
                 if column not in names
             },
@@ -221,11 +211,12 @@ class PartialScenario:
         unmapped = [name for name in needed if name not in mapped]
         results = [
             self._read_source(file, source, data_file, schema, unmapped)
-            for source, data_file in self._sources_of(file)
+            for source, data_file in self.sources_of(file)
         ]
         return self._combine_tables(file, results) if results and all(results) else None
 
-    def _sources_of(self, file: str) -> Iterator[tuple[SourceOptions, InputFile]]:
+    def sources_of(self, file: str) -> Iterator[tuple[SourceOptions, InputFile]]:
+        """Yield each file of a table with the settings for reading it."""
         for source in self.sources.get(file, [SourceOptions()]):
             data_file = self.downloads.get(source.file) if source.file else self.files.get(file)
             if data_file is not None:
@@ -256,6 +247,8 @@ class PartialScenario:
         )
         if sheet is None:
             return []
+        if file == TARIFF_FILE:
+            sheet = without_notes(data_file.name, sheet, self.diagnostics)
         error_count = len(self.diagnostics.errors)
         raw_table = RawTable(data_file.name, file, sheet, source, matcher, self.diagnostics)
         raw_table.read_elsewhere = {

@@ -47,6 +47,21 @@ _CONTRACT_NAMES: Final = {
     "meter": ("meter", "meter id", "meter number", "metering point", "zähler", "zählpunkt"),
     "role": ("role", "rolle"),
 }
+_LOCAL_NAMES: Final = {
+    "part": ("part of meter", "meter part", "share of meter", "zähleranteil"),
+    "prepaid": (
+        "prepaid",
+        "advance",
+        "advance payment",
+        "advance payments",
+        "vorauszahlung",
+        "akonto",
+    ),
+}
+"""The columns that a deployment does not read.
+
+Its table is public, and each member submits the readings of its own meters.
+"""
 _IS_PRODUCER: Final = {
     **dict.fromkeys(("producer", "plant", "erzeuger"), True),
     **dict.fromkeys(("consumer", "prosumer", "verbraucher"), False),
@@ -72,6 +87,10 @@ class Contracts:
     whole_share
         The share that stands for the whole feed-in, even if all of it is given out; ``None`` if the
         shares are relative weights.
+    advance_cents
+        The advance payments of each member, if the table has such a column.
+    columns
+        The names of the columns of prices, fees and rates that the table has.
     """
 
     members: tuple[Member, ...]
@@ -81,6 +100,8 @@ class Contracts:
     absent: tuple[str, ...] = ()
     has_shares: bool = False
     whole_share: float | None = None
+    advance_cents: Mapping[str, int] = field(default_factory=dict)
+    columns: tuple[str, ...] = ()
 
 
 class _Entry(NamedTuple):
@@ -88,6 +109,7 @@ class _Entry(NamedTuple):
     member: str
     assignment: Assignment
     membership_fee: float | None
+    prepaid: float | None = None
 
 
 def read_contracts(
@@ -96,8 +118,12 @@ def read_contracts(
     key: SharingKey,
     diagnostics: Diagnostics,
     currency: str = "EUR",
+    *,
+    is_local: bool = False,
 ) -> Contracts:
     """Read the table of members for one period.
+
+    ``is_local`` is true if whoever bills has all readings, so that the table need not be public.
 
     Raises
     ------
@@ -105,13 +131,14 @@ def read_contracts(
         With all errors in the table.
     """
     table = _member_table(file, ("member",), ("share", "start", "end"), diagnostics)
-    headers = find_columns(table, _CONTRACT_NAMES, diagnostics)
+    names = _CONTRACT_NAMES | _LOCAL_NAMES if is_local else _CONTRACT_NAMES
+    headers = find_columns(table, names, diagnostics)
     others = tuple(header for header in table.header if header not in headers.values())
     check_unknown_columns(replace(table, header=others), tuple(_BASIC_NAMES), diagnostics)
     rates = {
         role: read_rates(table, role, header, currency, diagnostics)
         for role, header in headers.items()
-        if role in RATE_NAMES
+        if role in RATE_NAMES or role in _LOCAL_NAMES
     }
     entries, roles = [], {}
     for index, row in enumerate(table.rows):
@@ -119,10 +146,14 @@ def read_contracts(
         meter = row.cells.get(headers.get("meter", ""), "") or name
         own: dict[str, Any] = {role: column[index] for role, column in rates.items()}
         fee = own.pop("membership_fee", None)
-        if own.get("factor") == 1:
-            del own["factor"]
+        prepaid = own.pop("prepaid", None)
+        for fraction in ("factor", "part"):
+            if own.get(fraction) == 1:
+                del own[fraction]
+        if "share" not in table.header and own.get("part") is not None:
+            share = own["part"]  # Equal shares are those of whole meters.
         assignment = Assignment(meter, *_span(table, row, horizon, diagnostics), share, **own)
-        entries.append(_Entry(row.line, name, assignment, fee))
+        entries.append(_Entry(row.line, name, assignment, fee, prepaid))
         if role := row.cells.get(headers.get("role", ""), ""):
             if fold_name(role) not in _IS_PRODUCER:
                 where = table.cell_location(row.line, headers["role"])
@@ -140,9 +171,32 @@ def read_contracts(
         diagnostics.add_warning(file.name, f"{name} is not a member in this period")
     members = [_member(own, file.name, diagnostics) for own in by_member.values() if own]
     whole, total = _share_total(file, table, [e.assignment for e in billed], key, diagnostics)
+    advances = _advance_cents(billed, file.name, diagnostics) if "prepaid" in rates else {}
     raise_errors(diagnostics)
     meters = tuple(dict.fromkeys(entry.assignment.meter for entry in entries))
-    return Contracts(tuple(members), total, meters, roles, absent, "share" in table.header, whole)
+    return Contracts(
+        members=tuple(members),
+        share_total=total,
+        meters=meters,
+        is_producer=roles,
+        absent=absent,
+        has_shares="share" in table.header,
+        whole_share=whole,
+        advance_cents=advances,
+        columns=tuple(f"{names[role][0]} of --members" for role in rates),
+    )
+
+
+def _advance_cents(
+    entries: Sequence[_Entry], file: str, diagnostics: Diagnostics
+) -> dict[str, int]:
+    cents = dict.fromkeys((entry.member for entry in entries), 0)
+    for entry in entries:
+        if entry.prepaid and cents[entry.member]:
+            problem = f"gives {entry.member} a second advance payment in this period"
+            diagnostics.add_error(f"{file} row {entry.line}", problem, "state their sum in one row")
+        cents[entry.member] += round(100 * (entry.prepaid or 0.0))
+    return cents
 
 
 def check_meters_on_all_days(file: InputFile, horizon: Horizon, buses: Collection[str]) -> None:
@@ -280,16 +334,35 @@ def _boundary(
 
 
 def _check_overlaps(entries: Sequence[_Entry], file: str, diagnostics: Diagnostics) -> None:
-    """Reject a meter that two rows bill at the same time."""
-    ordered = sorted(entries, key=lambda e: (e.assignment.meter, e.assignment.first, e.line))
+    """Reject a meter that two rows bill at the same time, unless two members have parts of it."""
+    shared = {entry.assignment.meter for entry in entries if entry.assignment.part is not None}
+
+    def owner(entry: _Entry) -> tuple[str, str]:
+        meter = entry.assignment.meter
+        return meter, entry.member if meter in shared else ""
+
+    ordered = sorted(entries, key=lambda e: (owner(e), e.assignment.first, e.line))
     for earlier, later in pairwise(ordered):
-        meter = later.assignment.meter
-        if meter == earlier.assignment.meter and later.assignment.first < earlier.assignment.end:
+        if owner(later) == owner(earlier) and later.assignment.first < earlier.assignment.end:
             diagnostics.add_error(
                 f"{file} row {later.line}",
-                f"repeats {meter} on days that row {earlier.line} covers",
-                "end the earlier row on the day before, or name another meter in the column meter",
+                f"repeats {later.assignment.meter} on days that row {earlier.line} covers",
+                "end the earlier row on the day before, or name another meter in the column meter; "
+                "if members share it, `veilgrid bill` takes a column part of meter",
             )
+    for meter in sorted(shared):
+        rows = [entry.assignment for entry in entries if entry.assignment.meter == meter]
+        times = {row.first for row in rows} | {row.end for row in rows}
+        active = (
+            [1.0 if r.part is None else r.part for r in rows if r.first <= t < r.end] for t in times
+        )
+        sums = [round(100 * math.fsum(parts), 4) for parts in active if parts]
+        if max(sums) > 100:
+            problem = f"gives out {max(sums):g} % of the meter {meter}"
+            diagnostics.add_error(file, problem, "make its parts add up to 100 % on every day")
+        elif min(sums) < 100:
+            problem = f"gives out only {min(sums):g} % of the meter {meter}; the rest is not billed"
+            diagnostics.add_warning(file, problem)
 
 
 def _member(entries: Sequence[_Entry], file: str, diagnostics: Diagnostics) -> Member:

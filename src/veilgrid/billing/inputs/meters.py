@@ -71,14 +71,14 @@ def check_assignment(
 
     ``listed`` holds the names in the table of members, including those of other periods.
     """
-    uses: dict[str, NDArray[np.int64]] = {}
-    for connection, is_billed in zip(terms.connections(), terms.connection_mask(), strict=True):
+    uses: dict[str, Floats] = {}
+    for connection, parts in zip(terms.connections(), terms.connection_parts(), strict=True):
         if connection.name in meters:
             name = meters[connection.name].name
             if data.find(connection.meter) is None:
                 problem = f"has no meter {connection.meter}, so {name} is billed in its place"
                 diagnostics.add_warning(data.source, problem)
-            uses[name] = uses.get(name, np.zeros(len(is_billed), np.int64)) + is_billed
+            uses[name] = uses.get(name, np.zeros(len(parts))) + parts
     known = {meter.name for name in listed if (meter := data.find(name))}
     unmatched = {c.meter for c in terms.connections() if c.name not in meters}
     for name, meter in data.meters.items():
@@ -86,7 +86,7 @@ def check_assignment(
             advice = f"add it to {members_file}, as a member or in the column meter"
             advice = suggest_name(name, unmatched) or advice
             diagnostics.add_error(meter.location(), "is not a member", advice)
-        elif np.max(uses.get(name, 0)) > 1:
+        elif np.max(uses.get(name, 0)) > 1 + 1e-6:
             advice = f"give it one name in {members_file}, and dates that do not overlap"
             diagnostics.add_error(meter.location(), "would be billed twice", advice)
         elif (np.nan_to_num(meter.import_kwh + meter.export_kwh) * (uses.get(name, 0) == 0)).any():
@@ -101,8 +101,19 @@ def complete_series(terms: BillingTerms, meters: Mapping[str, Meter]) -> dict[st
     for connection, is_billed in zip(terms.connections(), terms.connection_mask(), strict=True):
         meter = meters.get(connection.name)
         if meter is not None and (filled := meter_series(meter, is_billed, terms.horizon)):
-            series[connection.name] = filled
+            series[connection.name] = _own_part(filled, connection)
     return series
+
+
+def _own_part(series: MeterSeries, connection: Connection) -> MeterSeries:
+    """Return a connection's part of a meter that several members share."""
+    if all(own.part is None for own in connection.assignments):
+        return series
+    parts = np.ones(len(series.net_kwh))
+    for own in connection.assignments:
+        parts[own.first : own.end] = 1.0 if own.part is None else own.part
+    two_way = None if series.two_way_kwh is None else parts * series.two_way_kwh
+    return MeterSeries(parts * series.net_kwh, series.estimated_intervals, two_way)
 
 
 def meter_series(

@@ -1,9 +1,11 @@
 """Combine the options and the tariff into the prices, fees and VAT rates of the billing terms."""
 
+from dataclasses import dataclass
 from typing import Any, Final
 
 import numpy as np
 
+from veilgrid.billing.inputs.rate_columns import RATE_NAMES
 from veilgrid.billing.inputs.tariff import read_tariff_rates, tariff_currency
 from veilgrid.billing.rates import RateTable, price_warnings
 from veilgrid.billing.readings import raise_errors
@@ -18,7 +20,9 @@ from veilgrid.billing.terms_input import (
 from veilgrid.errors import Finding
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.downloads.price_formula import warn_of_high_price
+from veilgrid.scenario.files.time_series import SinglePrice
 from veilgrid.scenario.meters.model import MeterData
+from veilgrid.scenario.tariff.options import TariffOptions
 from veilgrid.tables.reader import Diagnostics, format_names
 
 _DATED: Final = {
@@ -27,6 +31,18 @@ _DATED: Final = {
     "vat_percent": ("--vat", "vat_percent", "vat_percents"),
 }
 """For each column of the tariff: its option, and its single and its dated field in the terms."""
+
+
+@dataclass(frozen=True)
+class PriceTerms:
+    """The fields of `BillingTerms` that hold prices, fees and VAT rates, and their origin.
+
+    ``columns`` and ``replaced`` are those of `InputRecord`.
+    """
+
+    fields: dict[str, Any]
+    columns: tuple[str, ...]
+    replaced: tuple[str, ...]
 
 
 def find_currency(
@@ -51,12 +67,14 @@ def read_price_terms(
     currency: str,
     diagnostics: Diagnostics,
     *,
+    grid: TariffOptions,
+    shared_only: bool,
     community_price: str,
     network_fee: str,
     membership_fee: str,
     vat_percent: float,
-) -> dict[str, Any]:
-    """Return the fields of `BillingTerms` that hold prices, fees and VAT rates.
+) -> PriceTerms:
+    """Combine the options and the tariff.
 
     Raises
     ------
@@ -69,11 +87,19 @@ def read_price_terms(
         "network_fee": parse_amount(network_fee, "--network-fee", currency, per_kwh=True),
         "vat_percent": float(vat_percent),
     }
+    source = grid.source(currency, diagnostics)
     rates = {}
-    if tariff is not None:
+    if tariff is not None or grid.section():
+        is_known = data.is_zone_known
         rates = read_tariff_rates(
-            tariff, data.horizon, currency, options, diagnostics, is_zone_known=data.is_zone_known
+            tariff, source, data.horizon, currency, options, diagnostics, is_zone_known=is_known
         )
+    if rule or not shared_only:  # The grid's prices then decide amounts, and not only the saving.
+        diagnostics.errors += [
+            Finding(found.where, "has one price, but a bill needs buy and sell", found.advice)
+            for found in diagnostics.warnings
+            if isinstance(found, SinglePrice)
+        ]
     zeros = np.zeros(data.horizon.interval_count)
     fields: dict[str, Any] = {
         name: tuple(rates.get(name, zeros).tolist()) for name in ("buy", "sell")
@@ -98,7 +124,16 @@ def read_price_terms(
     warn_of_high_price("--community-price", price, currency, diagnostics)
     warn_of_high_price("--network-fee", options["network_fee"] or 0.0, currency, diagnostics)
     fee = parse_amount(membership_fee, "--membership-fee", currency, per_kwh=False)
-    return fields | {"price_rule": rule, "membership_fee": fee}
+    stated = {"buy": grid.buy, "sell": grid.sell, **options, "price": community_price}
+    return PriceTerms(
+        fields | {"price_rule": rule, "membership_fee": fee},
+        tuple(_column_name(role) for role in rates if role in options or not stated[role]),
+        tuple(_column_name(role) for role, value in stated.items() if value),
+    )
+
+
+def _column_name(role: str) -> str:
+    return f"{RATE_NAMES[role][0]} of --tariff"
 
 
 def losing_price_warnings(terms: BillingTerms) -> list[Finding]:

@@ -24,7 +24,9 @@ RATE_NAMES: Final[Mapping[str, tuple[str, ...]]] = {
     "membership_fee": ("membership fee", "mitgliedsbeitrag"),
 }
 """The headers of each column, by the name of its field in `Assignment` or `Member`."""
-_PERCENTAGES: Final = ("vat_percent", "credit_vat_percent", "factor")
+_FRACTIONS: Final = ("factor", "part")
+_PERCENTAGES: Final = ("vat_percent", "credit_vat_percent", *_FRACTIONS)
+_AMOUNTS: Final = ("membership_fee", "prepaid")
 
 
 def find_columns(
@@ -55,8 +57,8 @@ def read_rates(
     header_unit = stem_and_unit(header)[1]
     cells = [(row, *parse_quantity(row.cells[header])) for row in table.rows]
     # Without a percent sign, participation factors are percentages if any of them exceeds one.
-    is_percent = role != "factor" or any(value > 1 and not unit for _, value, unit in cells)
-    if role == "factor" and is_percent and header_unit is None:
+    is_percent = role not in _FRACTIONS or any(value > 1 and not unit for _, value, unit in cells)
+    if role in _FRACTIONS and is_percent and header_unit is None:
         diagnostics.add_warning(f"{table.file} column {header}", "is read in percent")
     rates: list[float | None] = []
     for row, value, own_unit in cells:
@@ -68,7 +70,7 @@ def read_rates(
             rate, advice = _percentage(role, value, unit, is_percent=is_percent)
         else:
             rate, advice = _money(role, value, unit, currency)
-            per = "" if role == "membership_fee" else "/kWh"
+            per = "" if role in _AMOUNTS else "/kWh"
             if unit is None and not advice:
                 problem = f"states no unit and is read in {currency}{per}"
                 diagnostics.add_warning(f"{table.file} column {header}", problem)
@@ -87,7 +89,7 @@ def _percentage(
     percent = value * (1 if is_percent else 100)
     if unit is not None:
         percent = value * float(unit.size * 100) if unit.kind == "share" else math.nan
-    if role == "factor":
+    if role in _FRACTIONS:
         return round(percent / 100, 8), "" if 0 <= percent <= 100 else "give 0 to 100 %"
     is_valid = percent == 0 or 1 <= percent <= 100
     return round(percent, 6), "" if is_valid else "give a percentage from 1 to 100, or 0"
@@ -95,7 +97,7 @@ def _percentage(
 
 def _money(role: str, value: float, unit: Unit | None, currency: str) -> tuple[float, str]:
     """Return a price per kWh or a monthly fee, and the advice if it is invalid."""
-    is_fee = role == "membership_fee"
+    is_fee = role in _AMOUNTS
     kind, example = ("money", f"2 {currency}") if is_fee else ("price", f"0.12 {currency}/kWh")
     is_valid = unit is None or (unit.kind == kind and currency in (unit.currencies or {currency}))
     size = 1.0 if unit is None else float(unit.size) / (1 if is_fee else 1000)

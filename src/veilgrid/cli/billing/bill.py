@@ -11,21 +11,25 @@ from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
 from veilgrid.billing import run
-from veilgrid.billing.archive import check_same_terms
 from veilgrid.billing.inputs.meters import MISSING_OPTION
 from veilgrid.billing.inputs.options import LAST_DAY_OPTION
 from veilgrid.billing.sharing import SHARING_KEYS
 from veilgrid.billing.statements import Bill, saving_baseline
 from veilgrid.billing.terms import POWER_MAX_KW
-from veilgrid.cli.billing.invoice import date_options, invoice_bill
+from veilgrid.cli.billing.invoice import document_options, print_invoices, resumable
+from veilgrid.cli.billing.tariff_options import tariff_options
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.errors import InputError
-from veilgrid.report.statements import period_text, save_bill
+from veilgrid.invoicing import extra
+from veilgrid.invoicing.closing import ClosingResult, InvoiceOptions, close_and_invoice
+from veilgrid.invoicing.issuing import check_details
+from veilgrid.report.statements import period_text, render_files
 from veilgrid.scenario.meters.model import DIRECTIONS, describe_meter
 
 _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
@@ -36,8 +40,10 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 @click.option(
     "--tariff",
     type=_FILE,
-    help="Table of the grid's buy and sell prices. Without it, only shared energy is billed.",
+    help="Table of the grid's buy and sell prices. Without it or --buy and --sell, "
+    "only shared energy is billed.",
 )
+@tariff_options
 @click.option(
     "--community-price",
     default="",
@@ -123,15 +129,17 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 @click.option(
     "--change-terms",
     is_flag=True,
-    help="Allow the correction of a closed period to change its prices, fees, key or members.",
+    help="Allow the correction of a closed period to change its prices, fees, key or members, "
+    "and a period to read its files differently from the one before.",
 )
 @click.option(
     "--confirm-missing",
     is_flag=True,
-    help="Close the period although a producer has no readings and so feeds in nothing, or "
-    "although a correction has fewer readings than the bill in force.",
+    help="Close the period although a producer has no readings and so feeds in nothing, "
+    "although a correction has fewer readings than the bill in force, or although a meter of the "
+    "period before is missing.",
 )
-@date_options
+@document_options
 @click.option("--no-invoices", is_flag=True, help="Write statements only, and issue no invoices.")
 @click.option("--seed", type=int, help="With --parties: run reproducibly in one process.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
@@ -142,6 +150,7 @@ def bill(
     change_terms: bool,
     issue_date: datetime | None,
     due_days: int,
+    same_person: tuple[str, ...],
     no_invoices: bool,
     **options: Any,
 ) -> int:
@@ -151,7 +160,8 @@ def bill(
     with a time column and each member's net demand, in which feed-in is negative. The command
     prints what it has understood of each meter.
     """
-    options["direction"] = options["direction"] or ""
+    for name in ("direction", "buy", "sell", "price_column", "price_unit"):
+        options[name] = options[name] or ""
     result = run.bill(parties=parties or 0, archive=out, change_terms=change_terms, **options)
     is_closed = out is not None and (out / result.terms.period()).exists()
     confirmations = (MISSING_OPTION,) if is_closed else (MISSING_OPTION, LAST_DAY_OPTION)
@@ -159,32 +169,58 @@ def bill(
     if unconfirmed and out is not None:
         raise InputError(unconfirmed)
     print_warnings(result.remarks)
-    folder, message = None, "This is a preview. Add --out DIR to close the period."
-    closed = invoices = None
-    if out is not None:
-        if not change_terms:
-            check_same_terms(result.terms, out)
-        closed = save_bill(result, out)
-        result, folder = closed.bill, closed.folder
-        if not closed.is_new:
-            message = f"The period is closed and nothing has changed: {folder}"
-        elif result.revision:
-            message = f"The period was closed before. Wrote correction {result.revision}: {folder}"
+    addresses, day = options["addresses"], issue_date.date() if issue_date else None
+    if out is None:
+        if addresses and result.statements[0].issuer and not no_invoices and extra.is_installed():
+            warnings = check_details(result, addresses, day, due_days)
+            print_warnings(warning for warning in warnings if warning not in result.remarks)
+        if as_json:
+            click.echo(json.dumps(result.to_dict() | {"folder": None, "invoices": None}))
         else:
-            message = (
-                f"Closed the period. Statements: {folder / 'statements'}\n"
-                f"Accounts: {folder / 'accounts.html'}"
-            )
-    if not no_invoices:
-        invoices = invoice_bill(result, closed, options["addresses"], issue_date, due_days)
+            _print(result)
+            click.echo("This is a preview. Add --out DIR to close the period.")
+        return 0
+    source = click.get_current_context().get_parameter_source("due_days")
+    stated_days = None if source is ParameterSource.DEFAULT else due_days
+    invoicing = InvoiceOptions(addresses=addresses, issue_date=day, due_days=stated_days)
+    with resumable():
+        closing = close_and_invoice(
+            result,
+            out,
+            render_files,
+            None if no_invoices else invoicing,
+            change_terms=change_terms,
+            confirm_missing=options["confirm_missing"],
+            same_person=same_person,
+        )
+        _print_closing(closing, as_json=as_json)
+    return 0
+
+
+def _print_closing(closing: ClosingResult, *, as_json: bool) -> None:
+    result, folder, invoices = closing.closed.bill, closing.closed.folder, closing.invoices
+    warnings = [*closing.warnings, *(invoices.remarks if invoices else ())]
+    print_warnings(warning for warning in warnings if warning not in result.remarks)
+    if invoices:
+        print_invoices(invoices, is_preview=False, to_stderr=True)
     if as_json:
-        written = {"folder": folder and str(folder), "invoices": invoices}
-        click.echo(json.dumps(result.to_dict() | written))
+        written = {"folder": str(folder), "invoices": invoices.to_dict() if invoices else None}
+        remarks = [str(warning) for warning in (*result.remarks, *closing.warnings)]
+        click.echo(json.dumps(result.to_dict() | written | {"remarks": remarks}))
     else:
         _print(result)
-    if out is not None or not as_json:
-        click.echo(message, err=as_json)
-    return 0
+    if closing.closed.is_new and result.revision:
+        message = f"The period was closed before. Wrote correction {result.revision}: {folder}"
+    elif closing.closed.is_new:
+        message = (
+            f"Closed the period. Statements: {folder / 'statements'}\n"
+            f"Accounts: {folder / 'accounts.html'}"
+        )
+    elif invoices and invoices.is_new:
+        message = f"The period was closed before. Wrote what its invoices lacked: {invoices.folder}"
+    else:
+        message = f"The period is closed and nothing has changed: {folder}"
+    click.echo(message, err=as_json)
 
 
 def _print(result: Bill) -> None:
@@ -192,7 +228,9 @@ def _print(result: Bill) -> None:
     for meter in result.meters:
         click.echo(describe_meter(meter))
     columns = {"received_kwh": "received kWh", "supplied_kwh": "supplied kWh"}
-    amounts = ["total", *["saving"] * bool(baseline), *["due"] * bool(result.revision)]
+    amounts = ["total", "saving"] if baseline else ["total"]
+    if result.revision or any(statement.prepaid_cents for statement in result.statements):
+        amounts.append("due")
     columns |= {name: f"{name} {terms.currency}" for name in amounts}
     rows = result.rows()
     table = Table(title=f"{period_text(terms.horizon)}, {terms.key} key", show_footer=True)

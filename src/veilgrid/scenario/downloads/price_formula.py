@@ -1,6 +1,7 @@
 """Retail prices from a market price: ``(factor * price + markup + fees) * (1 + vat)``."""
 
 import math
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
@@ -12,6 +13,10 @@ from veilgrid.tables.units import conversion_factor, unit_of
 
 FORMULA_KEYS: Final = ("factor", "markup", "fees", "vat")
 FORMULA_EXAMPLE: Final = 'buy = { markup = "2 ct/kWh", fees = "15 ct/kWh", vat = "19 %" }'
+TEXT_EXAMPLE: Final = "market + 17 ct/kWh"
+_TEXT: Final = re.compile(
+    r"(?P<sign>-)?\s*(?:(?P<factor>[\d.,]+\s*%?)\s*\*\s*)?market(?P<terms>(?:\s*[-+][^-+]+)*)"
+)
 UNUSUAL_PRICE_PER_KWH: Final = {
     **dict.fromkeys(("EUR", "USD", "GBP", "CHF", "AUD", "CAD"), 1.0),
     **dict.fromkeys(("CNY", "DKK", "SEK", "NOK", "PLN"), 8.0),
@@ -39,15 +44,16 @@ class PriceFormula:
 def read_formula(
     where: str, raw: Any, settings: Mapping[str, Any], diagnostics: Diagnostics
 ) -> PriceFormula | None:
-    """Read ``"market"``, a fixed price, or a table with the keys of :class:`PriceFormula`.
+    """Read a fixed price, a table with the keys of :class:`PriceFormula`, or a text.
+
+    A text is ``market``, or a formula such as ``1.03 * market + 2 ct/kWh + 19 %``. A percentage at
+    its end is the VAT.
 
     ``where`` is the location for messages, and ``raw`` the value from ``scenario.toml``.
     ``settings`` gives the currency and the default unit of prices.
     """
-    if raw == "market":
-        return PriceFormula()
     values = {}
-    terms = raw if isinstance(raw, dict) else {"factor": 0.0, "fees": raw}
+    terms = raw if isinstance(raw, dict) else _terms_of_text(raw)
     for key, value in terms.items():
         location = f"{where}.{key}" if isinstance(raw, dict) else where
         if key not in FORMULA_KEYS:
@@ -72,6 +78,23 @@ def read_formula(
     return PriceFormula(**values)
 
 
+def _terms_of_text(raw: Any) -> dict[str, Any]:
+    """Return the table that a formula or a fixed price stands for."""
+    match = _TEXT.fullmatch(raw.strip()) if isinstance(raw, str) else None
+    if match is None:
+        return {"factor": 0.0, "fees": raw}
+    amounts = [
+        sign.strip("+") + text.strip()
+        for sign, text in re.findall(r"([-+])([^-+]+)", match["terms"])
+    ]
+    vat = amounts.pop() if amounts and amounts[-1].endswith("%") else 0.0
+    return {
+        "factor": (match["sign"] or "") + (match["factor"] or "1"),
+        "markup": amounts,
+        "vat": vat,
+    }
+
+
 def warn_of_high_price(where: str, per_kwh: float, currency: str, diagnostics: Diagnostics) -> None:
     """Warn of a fee or fixed price that is far above usual retail prices."""
     if abs(per_kwh) >= UNUSUAL_PRICE_PER_KWH.get(currency.upper(), math.inf):
@@ -86,7 +109,7 @@ def _parse_fraction(key: str, raw: Any) -> float:
         value = value * float(unit.size) if unit.kind == "share" else math.nan
     if key == "vat" and not 0.0 <= value < 1.0:
         raise ValueError('a share such as 0.19 or "19 %"')
-    if not 0.0 <= value <= 100.0:
+    if not abs(value) <= 100.0:
         raise ValueError("a factor such as 1.03")
     return value
 

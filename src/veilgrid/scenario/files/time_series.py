@@ -5,19 +5,24 @@ are the user's settings for reading each file, from ``scenario.toml``.
 """
 
 from collections.abc import Sequence
+from dataclasses import replace
 from math import isfinite
 from typing import Final
 
 import numpy as np
 
+from veilgrid.errors import Finding
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.content import ScenarioData
 from veilgrid.scenario.downloads.headers import is_auxiliary
 from veilgrid.scenario.downloads.price_formula import FORMULA_EXAMPLE, PriceFormula
 from veilgrid.scenario.downloads.sources import TARIFF_FILE, SourceOptions, section_header
+from veilgrid.scenario.downloads.time_columns import parse_zone
 from veilgrid.scenario.files.devices import SERIES_OF_KIND
 from veilgrid.scenario.partial import PartialScenario
-from veilgrid.scenario.resample import TIME_COLUMNS
+from veilgrid.scenario.resample import TIME_COLUMNS, RowAlignment
+from veilgrid.scenario.tariff.schedule import Schedule, find_schedule
+from veilgrid.scenario.tariff.table import has_inverted_sell, read_tariff_table, reject_net_metering
 from veilgrid.tables.reader import (
     TOTALS_LABEL,
     Diagnostics,
@@ -31,6 +36,10 @@ from veilgrid.tables.reader import (
 from veilgrid.tables.units import format_power
 
 LOAD_UNITS: Final = {"load_p_mw.csv": "MW", "load_q_mvar.csv": "Mvar"}
+
+
+class SinglePrice(Finding):
+    """A warning that a tariff's only price is taken for both import and feed-in."""
 
 
 def read_loads(draft: PartialScenario, file: str) -> Floats | None:
@@ -158,27 +167,81 @@ def read_tariff(draft: PartialScenario) -> tuple[Floats, Floats] | None:
     if (fixed := fixed_tariff(draft)) and draft.horizon:
         if TARIFF_FILE in draft.files:
             diagnostics.add_warning(
-                draft.files[TARIFF_FILE].name, "is not read: scenario.toml has fixed prices"
+                draft.files[TARIFF_FILE].name,
+                "is not read: the buying and selling prices are fixed",
             )
         market = np.zeros(draft.horizon.interval_count)
         return fixed[0].apply(market), fixed[1].apply(market)
     required = ("buy",) if source.sell else ("buy", "sell")
-    table = draft.read_time_series(TARIFF_FILE, (), required=required, optional=("sell",))
+    if schedule := _find_schedule(draft):
+        table = _read_scheduled(draft, schedule, required)
+    else:
+        table = draft.read_time_series(TARIFF_FILE, (), required=required, optional=("sell",))
     if table is None:
         return None
-    check_unknown_columns(table, (*TIME_COLUMNS, "buy", "sell"), diagnostics)
+    known = (*TIME_COLUMNS, "buy", "sell")
+    for column in [column for column in table.header if column not in known]:
+        reject_net_metering(table, column, diagnostics)
+    check_unknown_columns(table, known, diagnostics)
     values = draft.series_values(table, [name for name in ("buy", "sell") if name in table.header])
     if values is None:
         return None
+    buy, sell = values[0], values[-1]
     unstated = [name for name in ("buy", "sell") if getattr(source, name) is None]
     if len(values) == 1 and "sell" in unstated:
         problem = f"has one price, which is used for {' and '.join(unstated)} without fees or taxes"
         advice = f'write e.g. {FORMULA_EXAMPLE} and sell = "market" under [tariff] in scenario.toml'
+        diagnostics.warnings.append(SinglePrice(table.file, problem, advice))
+    elif "sell" in unstated and has_inverted_sell(buy, sell):
+        problem = "has a mostly negative price for feed-in, so members pay for what they feed in"
+        advice = 'if it is a credit, write sell = "-market" under [tariff] in scenario.toml'
         diagnostics.add_warning(table.file, problem, advice)
-    buy, sell = values[0], values[-1]
-    return source.buy.apply(buy) if source.buy else buy, source.sell.apply(
-        sell
-    ) if source.sell else sell
+    return (
+        source.buy.apply(buy) if source.buy else buy,
+        source.sell.apply(sell) if source.sell else sell,
+    )
+
+
+def _find_schedule(draft: PartialScenario) -> Schedule | None:
+    """Return the tariff's schedule, if its rows follow the calendar; all must be valid then."""
+    for source, file in draft.sources_of(TARIFF_FILE):
+        findings = Diagnostics()
+        table = read_tariff_table(file, findings)
+        if table is None or draft.horizon is None:
+            break
+        table = replace(table, header=tuple(h for h in table.header if h not in source.ignore))
+        if schedule := find_schedule(table, draft.horizon, parse_zone(source.time_zone), findings):
+            draft.diagnostics.errors += findings.errors
+            return schedule
+    return None
+
+
+def _read_scheduled(
+    draft: PartialScenario, schedule: Schedule, required: Sequence[str]
+) -> Table | None:
+    """Read the prices of a tariff like any other's, and align its rows by their schedule."""
+    source, _ = next(draft.sources_of(TARIFF_FILE))
+    ignored = (*source.ignore, *schedule.headers.values())
+    untimed = replace(source, ignore=ignored, time="", date="", end="")
+    reader = replace(draft, horizon=None, sources={TARIFF_FILE: [untimed]})
+    table = reader.read_time_series(TARIFF_FILE, (), required=required, optional=("sell",))
+    if table is None or draft.horizon is None:
+        return None
+    market = draft.summed_columns.get((table.file, "buy"), [])
+    priced = market[0].table if market else table
+    rows = {row.line: row for row in schedule.table.rows}
+    if any(row.line not in rows for row in priced.rows):  # The row has been reported as invalid.
+        return None
+    timed = [rows[row.line] for row in priced.rows]
+    held = schedule.rows_by_minute(timed, draft.horizon, draft.diagnostics)
+    if held is None:
+        return None
+    # The mean of a row's equal minutes could differ from its price in the last digit.
+    is_whole = (held == held[:, :1]).all()
+    alignment = RowAlignment.of(priced, held[:, :1] if is_whole else held, 1.0)
+    draft.alignments[table.file] = alignment
+    market[:] = [replace(column, alignment=alignment) for column in market]
+    return table
 
 
 def format_time_series(scenario: ScenarioData) -> dict[str, str]:

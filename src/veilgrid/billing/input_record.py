@@ -1,0 +1,94 @@
+"""The record of how a bill read its files, and the differences between two such records.
+
+A closed period stores its record. The next bill is compared with it, because a file that is
+suddenly read in another way, or a column that is no longer read, changes amounts without any error.
+"""
+
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from veilgrid.errors import Finding, IgnoredColumn
+from veilgrid.tables.reader import format_names
+from veilgrid.tables.units import stem_and_unit
+
+_TAX: Final = re.compile(r"\b(vat|tax|ust|mwst|btw|tva|iva|gst)\b|steuer", re.IGNORECASE)
+
+
+class InputRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """How the files of one bill were read.
+
+    Attributes
+    ----------
+    meters
+        By meter, each aspect of its reading, such as its unit and its direction.
+    has_member_table
+        Whether a table says who is a member. Otherwise the meter files do.
+    columns
+        The columns of prices, fees and rates that were read, as in ``vat of --tariff``.
+    replaced
+        The columns that were absent, but for which an option stated a value.
+    ignored
+        The columns that seem to hold prices or rates, but were not read.
+    """
+
+    meters: dict[str, dict[str, str]]
+    has_member_table: bool = False
+    columns: tuple[str, ...] = ()
+    replaced: tuple[str, ...] = ()
+    ignored: tuple[str, ...] = ()
+
+
+def meter_aspects(summary: Sequence[Mapping[str, Any]]) -> dict[str, dict[str, str]]:
+    """Return `InputRecord.meters` for the summary of the meter reader."""
+    return {
+        entry["meter"]: {"unit": entry["unit"], "direction": entry["direction"]}
+        | entry.get("read_as", {})
+        if entry["start"]
+        else {}
+        for entry in summary
+    }
+
+
+def ignored_rates(warnings: Iterable[Finding]) -> tuple[str, ...]:
+    """Return `InputRecord.ignored`: the ignored columns with a unit of money or a tax's name."""
+    names = []
+    for warning in warnings:
+        if isinstance(warning, IgnoredColumn):
+            unit = stem_and_unit(warning.column)[1]
+            if (unit and unit.kind in ("price", "money")) or _TAX.search(warning.column):
+                names.append(warning.column)
+    return tuple(dict.fromkeys(names))
+
+
+def lost_meters(old: InputRecord, new: InputRecord) -> list[str]:
+    """Return the meters that would no longer be billed although no table says that they left."""
+    return [] if new.has_member_table else [name for name in old.meters if name not in new.meters]
+
+
+def changed_reading(old: InputRecord | None, new: InputRecord) -> list[str]:
+    """Return a clause for each column that is dropped and each meter that is read differently."""
+    known_ignored = old.ignored if old else ()
+    changes = [
+        f"the column {name} is not read" for name in new.ignored if name not in known_ignored
+    ]
+    if old is None:
+        return changes
+    changes += [
+        f"the column {name} is missing"
+        for name in old.columns
+        if name not in new.columns and name not in new.replaced
+    ]
+    if old.has_member_table and not new.has_member_table:
+        changes.append("--members is missing")
+    meters_by_change: dict[tuple[str, str, str], list[str]] = {}
+    for meter, aspects in new.meters.items():
+        for aspect, before in old.meters.get(meter, {}).items():
+            if aspects.get(aspect, before) != before:
+                meters_by_change.setdefault((aspect, before, aspects[aspect]), []).append(meter)
+    return changes + [
+        f"the {aspect} of {format_names(meters)} was {before!r} and is now {after!r}"
+        for (aspect, before, after), meters in meters_by_change.items()
+    ]

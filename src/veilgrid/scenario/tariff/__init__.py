@@ -1,0 +1,1 @@
+"""The tariff of the grid, as bills, scenarios and deployments read it."""
