@@ -5,6 +5,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,7 @@ from tests.support.connector_mocks import Clock, HomeAssistantMock
 from tests.support.running_community import NOW_S, RunningCommunity
 from tests.support.web_client import TOKEN
 from veilgrid.cli.serve import job_command
+from veilgrid.deploy.node.health import ThreadServer
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.report.results import write_run
@@ -28,9 +30,10 @@ from veilgrid.report.summary import record_of, summary_of
 from veilgrid.scenario.folders import open_scenario, save_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY
 from veilgrid.secret import Secret
-from veilgrid.web.app import PlanningSettings, create_app
+from veilgrid.web.app import PlanningSettings, create_app, create_home_app
 from veilgrid.web.middleware import ServerLimits, Token
 from veilgrid.web.processes import ProcessMonitor
+from veilgrid.web.rendering import Home
 
 pytestmark = pytest.mark.skipif(
     BROWSER is None or DRIVER is None, reason="needs Chromium and its driver (make browser)"
@@ -75,6 +78,7 @@ def user(browser: Chrome, tmp_path: Path) -> Iterator[User]:
     downloads = {"behavior": "allow", "downloadPath": str(tmp_path)}
     browser.execute_cdp_cmd("Browser.setDownloadBehavior", downloads)
     yield User(browser, tmp_path)
+    browser.execute_script("try { localStorage.clear() } catch {}")
     browser.get("about:blank")
     browser.execute_cdp_cmd("Network.clearBrowserCookies", {})
     browser.get_log("browser")
@@ -189,6 +193,30 @@ def test_a_member_and_the_operator_find_their_plans_and_statements(
     user.follow("home-2")
     user.check_page()
     assert "Partly estimated" in user.browser.page_source
+
+
+def test_a_lost_cookie_is_renewed_from_storage_that_no_other_port_has(
+    user: User, server: Server, tmp_path: Path
+) -> None:
+    home, browser = Home(folder=tmp_path, token=Token(Secret(TOKEN))), user.browser
+    server.app = create_home_app(home, is_exposed=True)
+    browser.get(f"{server.url}login#{TOKEN}")
+    user.wait(lambda: browser.current_url.endswith("/join"))
+    assert TOKEN not in browser.page_source + str(browser.get_cookies())
+    browser.delete_all_cookies()
+    browser.execute_script("sessionStorage.clear()")
+    browser.get(server.url)
+    user.wait(lambda: browser.current_url.endswith("/join"))
+    assert TOKEN in browser.execute_script("return JSON.stringify(localStorage)")
+
+    class OtherProgram(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_error(404, explain=self.headers["cookie"])
+
+    with ThreadServer(OtherProgram, "127.0.0.1:0", "") as other:
+        browser.get(f"http://{other.address}/")
+        assert home.token.cookie_name in browser.page_source
+        assert browser.execute_script("return localStorage.length") == 0
 
 
 def test_from_an_invitation_to_the_first_command_with_one_command(

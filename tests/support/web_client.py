@@ -18,6 +18,7 @@ from veilgrid.secret import Secret
 from veilgrid.web.app import PlanningSettings, create_app
 from veilgrid.web.events import EventFeed
 from veilgrid.web.middleware import ServerLimits, Token
+from veilgrid.web.rendering import STORED_TOKEN
 
 TOKEN = "canary-token-3f9a1c7e5b2d8046"  # noqa: S105 - of these tests only
 CAPACITY = {
@@ -121,8 +122,9 @@ class Browser:
         assert self.post("/login", data={"token": TOKEN}).status_code == 200
 
     def submit(self, path: str, files: Any = None, **fields: Any) -> httpx.Response:
-        """Post a form with the key that its page holds."""
-        key = re.findall('name="token" value="([0-9a-f]+)"', self.get(path).text)[0]
+        """Post a form with the key that its page holds, or with the token as its script would."""
+        key = re.findall(r'name="token" value="(\w+)"', self.get(path).text)[0]
+        key = TOKEN if key == STORED_TOKEN else key
         return self.post(path, data={"token": key, **fields}, files=files)
 
 

@@ -123,7 +123,15 @@ def test_a_host_shows_nothing_of_another_member(original):
     assert view["sites"] == ["home-2", "home-3", "home-4", "home-5"]
     assert [entry["number"] for entry in view["statements"]] == ["2026-05-002"]
     assert "the operator has all its data" in text
-    assert "Hidden: When you use energy" not in text
+    assert "as long as the operator is honest" not in text
+
+
+def test_a_member_is_told_that_meter_files_show_its_readings_to_the_operator(original):
+    """The operator may receive everybody's files, whether or not anybody is hosted."""
+    observers = show(original.anna, "member")[0]["visibility"]["observers"]
+    (operator,) = [observer for observer in observers if observer["who"] == "The operator"]
+    assert "meter files for your meter, it sees all your readings" in operator["sees"]
+    assert "use energy" not in operator["does_not_see"]
 
 
 def test_readers_on_other_machines_need_the_token(original):

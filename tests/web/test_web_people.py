@@ -15,7 +15,10 @@ from veilgrid.report.results import write_run
 from veilgrid.report.summary import record_of, summary_of
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
+from veilgrid.secret import Secret
 from veilgrid.web.events import Event, EventFeed
+from veilgrid.web.middleware import Token
+from veilgrid.web.rendering import STORED_TOKEN
 
 FORM = {"scenario": "six-bus", "scheme": "central", "name": "mine"}
 
@@ -30,9 +33,8 @@ def test_the_token_is_typed_once(folder: Path) -> None:
         assert TOKEN not in cookie
         page = (await client.get("/plan")).text
         assert 'type="password"' not in page
-        key = page.split('name="token" type="hidden" value="')[1].split('"')[0]
-        assert key
-        second = await client.post("/plan", data={**FORM, "name": "next", "token": key})
+        assert f'name="token" type="hidden" value="{STORED_TOKEN}"' in page
+        second = await client.post("/plan", data={**FORM, "name": "next", "token": TOKEN})
         assert second.status_code == 303
 
     with_client(application(folder, command=WAITS), session)
@@ -43,8 +45,8 @@ def test_a_cookie_alone_starts_nothing(folder: Path) -> None:
 
     async def session(client: httpx.AsyncClient) -> None:
         await client.post("/plan", data={**FORM, "token": TOKEN})
-        key = (await client.get("/plan")).text.split('type="hidden" value="')[1].split('"')[0]
-        for token in ("", "guess", client.cookies["veilgrid"]):
+        key = Token(Secret(TOKEN)).derive_key("form")
+        for token in ("", "guess", STORED_TOKEN, client.cookies["veilgrid"]):
             response = await client.post("/plan", data={**FORM, "name": "evil", "token": token})
             assert response.status_code == 401
         client.cookies.clear()

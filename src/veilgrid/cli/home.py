@@ -48,6 +48,11 @@ _HOME_ASSISTANT_URL = "http://homeassistant.local:8123"
     "requests need no token.",
 )
 @click.option(
+    "--require-login",
+    is_flag=True,
+    help="Require the token for reading on this computer too. Use it behind a proxy or a tunnel.",
+)
+@click.option(
     "--home-assistant-url",
     metavar="URL",
     default=_HOME_ASSISTANT_URL,
@@ -64,6 +69,7 @@ def home(
     host: str,
     port: int,
     trusted_proxy: object,
+    require_login: bool,
     home_assistant_url: str,
     as_json: bool,
 ) -> int:
@@ -83,17 +89,18 @@ def home(
     has_joined = is_deployment(folder) and bool(_site_file(folder))
     token = read_or_create_token(folder / TOKEN_FILE)
     proxy_option = ("--trusted-proxy", str(trusted_proxy)) if trusted_proxy else ()
+    login_option = ("--require-login",) if require_login else ()
     member = Home(
         folder=folder,
         token=Token(Secret(token)),
         home_assistant_url=suggested_url,
         trusted_proxy=str(trusted_proxy or ""),
-        options=("--host", host, "--port", str(port), *proxy_option),
+        options=("--host", host, "--port", str(port), *proxy_option, *login_option),
     )
     if has_joined:
         member.joined.set()
     try:
-        _start_page(member, token, host, port, as_json=as_json)
+        _start_page(member, token, host, port, require_login=require_login, as_json=as_json)
     except SetupError as error:
         if not has_joined:
             raise
@@ -109,9 +116,12 @@ def home(
     return code
 
 
-def _start_page(member: Home, token: str, host: str, port: int, *, as_json: bool) -> None:
+def _start_page(
+    member: Home, token: str, host: str, port: int, *, require_login: bool, as_json: bool
+) -> None:
     """Serve the pages in a thread until the process ends, and say how to open them."""
-    app = create_home_app(member, (*LOOPBACK, host.lower()), is_exposed=not is_loopback(host))
+    is_exposed = require_login or not is_loopback(host)
+    app = create_home_app(member, (*LOOPBACK, host.lower()), is_exposed=is_exposed)
     listener, token_file = listen(host, port), member.folder / TOKEN_FILE
     is_everywhere = host == "0.0.0.0"  # noqa: S104
     url = url_of("127.0.0.1" if is_everywhere else host, listener)

@@ -61,6 +61,11 @@ EVENTS_FILE = "events.jsonl"
     "--read-only", is_flag=True, help="Only show results; do not allow planning from the browser."
 )
 @click.option(
+    "--require-login",
+    is_flag=True,
+    help="Require the token for reading on this computer too. Use it behind a proxy or a tunnel.",
+)
+@click.option(
     "--statements",
     is_flag=True,
     help="Serve only the private links of `veilgrid member link`, instead of the dashboard. The "
@@ -82,14 +87,15 @@ def serve(
     deployment: Path | None,
     names: tuple[str, ...],
     read_only: bool,
+    require_login: bool,
     statements: bool,
     seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
 ) -> int:
     """Serve a dashboard of the results in FOLDER (default: the current folder).
 
-    The server runs until Ctrl-C. The access token allows planning scenarios from the browser. If
-    other machines can reach the address, the token is also needed for reading.
+    The server runs until Ctrl-C. The access token allows planning scenarios from the browser. It
+    is also needed for reading, except by your own programs on this computer that use no proxy.
 
     Examples:
       veilgrid serve runs
@@ -120,10 +126,11 @@ def serve(
             planning=None if read_only else planning,
             events=events or folder / EVENTS_FILE,
             hosts=hosts,
-            read_token=token if is_exposed else None,
+            read_token=token,
+            allows_local=not (is_exposed or require_login),
             watch=monitor,
         )
-        needs_token = is_exposed or not read_only
+        needs_token = is_exposed or require_login or bool(names) or not read_only
         if as_json:
             details = {"url": url, "folder": str(folder), "read_only": read_only}
             printed_token = token_text if needs_token and token_file is None else None

@@ -17,7 +17,6 @@ long-running group of MPC parties; elsewhere, ``figures`` and ``pictures`` are p
 """
 
 import asyncio
-import hmac
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
@@ -57,6 +56,7 @@ from veilgrid.web.middleware import (
     REPORT_POLICY,
     SESSION_COOKIE,
     UPLOAD_ROUTE,
+    ReadAccess,
     SecurityMiddleware,
     ServerLimits,
     Token,
@@ -68,8 +68,8 @@ from veilgrid.web.processes import POLL_INTERVAL_S, ProcessMonitor
 from veilgrid.web.rendering import (
     AppState,
     Home,
+    allows_change,
     committee_folder,
-    form_key,
     host_state,
     local_roles,
     render_page,
@@ -92,6 +92,7 @@ def create_app(
     bounds: ServerLimits | None = None,
     hosts: Collection[str] = LOOPBACK,
     read_token: Token | None = None,
+    allows_local: bool | None = None,
     heartbeat_s: float = HEARTBEAT_S,
     watch: ProcessMonitor | None = None,
     clock: Callable[[], float] = time.time,
@@ -113,7 +114,10 @@ def create_app(
     hosts
         The accepted values of the Host header.
     read_token
-        A token that every request needs, for a server that other machines reach.
+        The token for reading. The default is that of ``planning``.
+    allows_local
+        Whether this user's programs on this host read without a token, unless they come through a
+        proxy. By default they do if no ``read_token`` is given.
     heartbeat_s : > 0
         The interval of keep-alive comments on an idle event stream.
     watch
@@ -130,7 +134,11 @@ def create_app(
     )
     state = AppState(catalogue, event_feed, limits, planning, jobs, heartbeat_s, watch, clock)
 
-    security = Middleware(SecurityMiddleware, bounds=limits, hosts=hosts, read_token=read_token)
+    access = ReadAccess(
+        token=read_token or state.token,
+        allows_local=read_token is None if allows_local is None else allows_local,
+    )
+    security = Middleware(SecurityMiddleware, bounds=limits, hosts=hosts, access=access)
     return _application(state, _routes(), security, events)
 
 
@@ -141,20 +149,19 @@ def create_home_app(
     is_exposed: bool = False,
     clock: Callable[[], float] = time.time,
 ) -> Starlette:
-    """Build a member's own pages. If other machines can reach them, reading needs a login too."""
+    """Build a member's own pages. With ``is_exposed``, a local browser has to log in too."""
     limits = ServerLimits()
     monitor = ProcessMonitor(home.folder) if home.joined.is_set() else None
     state = AppState(
         Catalogue(home.folder), EventFeed(), limits, None, None, HEARTBEAT_S, monitor, clock, home
     )
-    security = Middleware(
-        SecurityMiddleware,
-        bounds=limits,
-        hosts=hosts,
-        read_token=home.token if is_exposed else None,
+    access = ReadAccess(
+        token=home.token,
+        allows_local=not is_exposed,
         has_login_page=True,
         trusted_proxy=home.trusted_proxy,
     )
+    security = Middleware(SecurityMiddleware, bounds=limits, hosts=hosts, access=access)
     routes = [
         Route("/", _member),
         Route("/join", joining_page),
@@ -566,14 +573,15 @@ def _new_form_key(planning: PlanningSettings) -> str:
 
 def _check_form(request: Request, planning: PlanningSettings, credential: str) -> None:
     """Accept the token, or the form key together with this browser's session cookie."""
-    key = form_key(request)
-    if not (key and hmac.compare_digest(key.encode(), credential.encode("utf-8", "replace"))):
+    if not allows_change(request, credential):
         _check_token(planning, credential)
 
 
-def _set_session_cookie(planning: PlanningSettings, response: Response) -> Response:
+def _set_session_cookie(
+    request: Request, planning: PlanningSettings, response: Response
+) -> Response:
     """Set a session cookie, so that the token has to be entered only once."""
-    session = planning.token.derive_key("session")
+    session = planning.token.session(request)
     response.set_cookie(SESSION_COOKIE, session, httponly=True, samesite="strict")
     return response
 
@@ -614,7 +622,7 @@ async def _plan_form(request: Request) -> Response:
         )
     except InputError as error:
         return await _redisplay_form(request, values, 422, error.findings, planning)
-    return _set_session_cookie(planning, RedirectResponse(f"/jobs/{job.id}", 303))
+    return _set_session_cookie(request, planning, RedirectResponse(f"/jobs/{job.id}", 303))
 
 
 async def _upload(request: Request) -> Response:
@@ -643,7 +651,7 @@ async def _upload(request: Request) -> Response:
         "form_key": _new_form_key(planning),
     }
     return _set_session_cookie(
-        planning, render_page(request, "plan.html.j2", scenarios, 201, **context)
+        request, planning, render_page(request, "plan.html.j2", scenarios, 201, **context)
     )
 
 
@@ -658,10 +666,10 @@ async def _redisplay_form(
     scenarios = await asyncio.to_thread(_scenarios, request)
     context: dict[str, Any] = {"form_values": values, "problems": list(problems)}
     if authenticated is None:
-        return render_page(request, "plan.html.j2", scenarios, status, **context)
+        return render_page(request, "plan.html.j2", scenarios, status, form_key="", **context)
     context["form_key"] = _new_form_key(authenticated)
     return _set_session_cookie(
-        authenticated, render_page(request, "plan.html.j2", scenarios, status, **context)
+        request, authenticated, render_page(request, "plan.html.j2", scenarios, status, **context)
     )
 
 
@@ -671,7 +679,7 @@ async def _cancel_form(request: Request) -> Response:
     job = await jobs.cancel(request.path_params["number"])
     if job is None:
         raise NotFound
-    return _set_session_cookie(planning, RedirectResponse(f"/jobs/{job.id}", 303))
+    return _set_session_cookie(request, planning, RedirectResponse(f"/jobs/{job.id}", 303))
 
 
 async def _cancel(request: Request) -> Response:
@@ -709,7 +717,7 @@ def _static_files() -> dict[str, tuple[str, str]]:
     }
     for name, kind in (
         ("web.css", "text/css; charset=utf-8"),
-        ("link.js", script),
+        ("session.js", script),
         ("live.js", script),
         ("member.js", script),
         ("typed.js", script),

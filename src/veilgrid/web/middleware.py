@@ -1,14 +1,17 @@
 """Middleware for size and rate limits, host name checks, security headers and the access token.
 
-A request that changes something must carry the token. A browser that has already authenticated may
-instead send a key that only this server's forms contain. A cookie alone changes nothing, which
-prevents cross-site request forgery.
+Reading needs a login, unless the request `is_local`. A change needs the token itself, or the form
+key, which only a request with the token or from the trusted proxy receives.
+
+A browser sends its cookies to every port of a host, so the login's cookie allows only reading, and
+only from the client that has logged in. That also prevents cross-site request forgery.
 """
 
 import base64
 import hashlib
 import hmac
 import ipaddress
+import os
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Collection
@@ -21,6 +24,7 @@ from starlette.responses import RedirectResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from veilgrid.errors import invariant
+from veilgrid.runtime.socket_owner import connection_owner
 from veilgrid.secret import Secret
 
 TOKEN_LENGTH_MIN = 16
@@ -28,6 +32,17 @@ ADDRESSES_MAX = 1024
 SESSION_COOKIE = "veilgrid"
 """The cookie of a browser that has presented the token in a planning form."""
 LOGIN_AGE_S = 365 * 86_400
+_PROXY_HEADER_PARTS = (
+    "forwarded",
+    "via",
+    "real-ip",
+    "client-ip",
+    "connecting-ip",
+    "original-",
+    "proxy",
+    "ingress",
+)
+"""A header whose name contains one of these has been added by a proxy."""
 
 CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data: "
@@ -110,10 +125,82 @@ class Token:
         """The name of the login's cookie. All servers on one host receive the same cookies."""
         return f"{SESSION_COOKIE}-{self.derive_key('cookie name')[:8]}"
 
-    def is_session(self, credential: str | None) -> bool:
-        """Return whether a cookie belongs to an authenticated browser."""
-        cookie = (credential or "").encode("utf-8", "surrogateescape")
-        return hmac.compare_digest(cookie, self.derive_key("session").encode())
+    def session(self, request: Request) -> str:
+        """Return the value of the login's cookie, which is valid only for this request's client."""
+        address = request.client.host if request.client else ""
+        forwarded = [request.headers.getlist(name) for name in ("x-forwarded-for", "x-real-ip")]
+        return self.derive_key(f"session {address} {_client_user(request)} {forwarded!a}")
+
+    def has_session(self, request: Request) -> bool:
+        """Return whether a request has the cookie that its own client got at a login."""
+        names = (self.cookie_name, SESSION_COOKIE)
+        cookies = [request.cookies[name] for name in names if name in request.cookies]
+        return any(is_equal(cookie, self.session(request)) for cookie in cookies)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReadAccess:
+    """The rule for reading a server's pages.
+
+    Attributes
+    ----------
+    token
+        The token of the login; with None, nobody can log in.
+    allows_local
+        Whether a request that `is_local` needs no login.
+    has_login_page
+        Whether a browser without the token is sent to ``/login``, instead of asked for a password.
+    trusted_proxy
+        The address of a proxy that authenticates users, and shows the pages in a frame of its own.
+    """
+
+    token: Token | None
+    allows_local: bool
+    has_login_page: bool = False
+    trusted_proxy: str = ""
+
+
+def is_equal(presented: str, expected: str) -> bool:
+    """Compare a client's text with a key in constant time."""
+    return hmac.compare_digest(presented.encode("utf-8", "replace"), expected.encode())
+
+
+def is_local(request: Request) -> bool:
+    """Return whether a request comes from this user on this host, with no sign of a proxy.
+
+    A proxy need not add a header, and may rewrite ``Host``. It is then recognised by running as
+    another user, or by speaking HTTP/1.0. Otherwise only ``--require-login`` keeps it out.
+    """
+    if request.client is None or not is_loopback(request.client.host):
+        return False
+    if not is_loopback(_host(request.headers.get("host", ""))):
+        return False
+    if request.scope.get("http_version") == "1.0":
+        return False
+    if any(part in name for name in request.headers for part in _PROXY_HEADER_PARTS):
+        return False
+    user = _client_user(request)
+    return user is None or user == os.geteuid()
+
+
+def _client_user(request: Request) -> int | None:
+    """Return the user ID of a client on this host; None for others, or if it cannot be known."""
+    scope, key = request.scope, "veilgrid.client_user"
+    if key not in scope:
+        client, server = scope.get("client"), scope.get("server")
+        scope[key] = None
+        if client and server and server[1] and _are_on_one_host(client[0], server[0]):
+            scope[key] = connection_owner(client, server)
+    user: int | None = scope[key]
+    return user
+
+
+def _are_on_one_host(client: str, server: str) -> bool:
+    try:
+        client_address, server_address = map(ipaddress.ip_address, (client, server))
+    except ValueError:
+        return False
+    return client_address.is_loopback or client_address == server_address
 
 
 def is_loopback(host: str) -> bool:
@@ -143,14 +230,15 @@ def _read_credential(header: str) -> str | None:
         return None
 
 
+def is_authorised(request: Request, token: Token, trusted_proxy: str = "") -> bool:
+    """Return whether a request has the token in its header, or comes from the trusted proxy."""
+    credential = _read_credential(request.headers.get("authorization", ""))
+    return _is_from(request.scope, trusted_proxy) or token.matches(credential)
+
+
 def is_logged_in(request: Request, token: Token, trusted_proxy: str = "") -> bool:
-    """Return whether a request has the token or its cookie, or comes from the trusted proxy."""
-    cookies = (request.cookies.get(name) for name in (token.cookie_name, SESSION_COOKIE))
-    return (
-        _is_from(request.scope, trusted_proxy)
-        or any(map(token.is_session, cookies))
-        or token.matches(_read_credential(request.headers.get("authorization", "")))
-    )
+    """Return whether a request `is_authorised`, or has the cookie of its client's login."""
+    return is_authorised(request, token, trusted_proxy) or token.has_session(request)
 
 
 def _is_from(scope: Scope, address: str) -> bool:
@@ -166,12 +254,8 @@ class SecurityMiddleware:
         The limits on the rate and the size of requests.
     hosts
         The accepted values of the Host header. The check prevents DNS rebinding.
-    read_token
-        The token that is required for reading, or None if only this host can connect.
-    has_login_page
-        Whether a browser without the token is sent to ``/login``, instead of asked for a password.
-    trusted_proxy
-        The address of a proxy that authenticates users, and shows the pages in a frame of its own.
+    access
+        The rule for reading; None if the application checks each request itself.
     """
 
     def __init__(
@@ -179,15 +263,12 @@ class SecurityMiddleware:
         app: ASGIApp,
         bounds: ServerLimits,
         hosts: Collection[str],
-        read_token: Token | None = None,
+        access: ReadAccess | None = None,
         clock: Callable[[], float] = time.monotonic,
-        *,
-        has_login_page: bool = False,
-        trusted_proxy: str = "",
     ) -> None:
-        self._has_login_page, self._trusted_proxy = has_login_page, trusted_proxy
         self._app, self._bounds, self._clock = app, bounds, clock
-        self._hosts, self._read_token = frozenset(hosts), read_token
+        self._hosts, self._access = frozenset(hosts), access
+        self._trusted_proxy = access.trusted_proxy if access else ""
         self._buckets: OrderedDict[str, tuple[float, float]] = OrderedDict()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -228,16 +309,19 @@ class SecurityMiddleware:
 
     def _is_own_name(self, host: str) -> bool:
         """Return whether a host is accepted. Behind a login page, the cookie defeats rebinding."""
-        return host in self._hosts or (self._has_login_page and self._read_token is not None)
+        return host in self._hosts or (self._access is not None and self._access.has_login_page)
 
     def _login_demand(self, scope: Scope) -> Response | None:
-        path, token = scope["path"], self._read_token
-        is_open = self._has_login_page and (path == "/login" or path.startswith("/static/"))
-        if token is None or is_open or path == "/api/health":
+        path, access, request = scope["path"], self._access, Request(scope)
+        if access is None or path == "/api/health":
             return None
-        if is_logged_in(Request(scope), token, self._trusted_proxy):
+        if access.has_login_page and (path == "/login" or path.startswith("/static/")):
             return None
-        if self._has_login_page and not path.startswith("/api/"):
+        if access.token is not None and is_logged_in(request, access.token, access.trusted_proxy):
+            return None
+        if access.allows_local and is_local(request):
+            return None
+        if access.has_login_page and not path.startswith("/api/"):
             return RedirectResponse("../" * (path.count("/") - 1) + "login", 303)
         return error_response(401, "the token is needed", {"www-authenticate": "Basic"})
 

@@ -1,6 +1,7 @@
 """The state that all routes share, and the rendering of their pages.
 
-The *form key* is the anti-CSRF token of the forms. Only a browser that has logged in receives it.
+The *form key* is the anti-CSRF token of the forms. A browser that has only the login's cookie gets
+`STORED_TOKEN` instead, which the page's script replaces by the token from the browser's storage.
 """
 
 import asyncio
@@ -27,10 +28,12 @@ from veilgrid.web.events import HEARTBEAT_S, EventFeed
 from veilgrid.web.host import HostFiles
 from veilgrid.web.jobs import Command, JobQueue
 from veilgrid.web.language import LANGUAGE_COOKIE, catalogue, language_of
-from veilgrid.web.middleware import LOGIN_AGE_S, ServerLimits, Token, is_logged_in
+from veilgrid.web.middleware import LOGIN_AGE_S, ServerLimits, Token, is_authorised, is_equal
 from veilgrid.web.model import ChartView, Process
 from veilgrid.web.processes import ProcessMonitor
 from veilgrid.web.wording import filters
+
+STORED_TOKEN = "stored"  # noqa: S105 - a placeholder
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,12 +116,22 @@ def state_of(request: Request) -> AppState:
 
 
 def form_key(request: Request) -> str:
-    """Return the form key of a browser that has logged in, or an empty string for others."""
+    """Return what a page's forms hold: the form key, `STORED_TOKEN`, or nothing without a login."""
     state = state_of(request)
-    proxy = state.home.trusted_proxy if state.home else ""
-    if state.token is None or not is_logged_in(request, state.token, proxy):
+    if state.token is None:
         return ""
-    return state.token.derive_key("form")
+    if is_authorised(request, state.token, state.home.trusted_proxy if state.home else ""):
+        return state.token.derive_key("form")
+    return STORED_TOKEN if state.token.has_session(request) else ""
+
+
+def allows_change(request: Request, credential: str) -> bool:
+    """Return whether a form's field ``token`` is the token, or the form key after a login."""
+    token = state_of(request).token
+    if token is None:
+        return False
+    is_form_key = is_equal(credential, token.derive_key("form"))
+    return token.matches(credential) or (is_form_key and bool(form_key(request)))
 
 
 def local_roles(request: Request) -> Collection[str]:
@@ -165,6 +178,7 @@ def render_page(
         "root": "../" * (path.count("/") - 1) or "./",
         "language": language,
         "form_key": form_key(request),
+        "stored_token": STORED_TOKEN,
         "form_values": {},
         "problems": [],
         "warnings": (),

@@ -43,8 +43,9 @@ _SEALED_OPERATOR = Observer(
     "The operator",
     "The same, and your planned payment for each day, which suggests your daily energy. It "
     "also sees the totals on your statements, and any data that it used to set up your "
-    "site.",
-    "When you use energy and what your devices do, as long as the operator is honest.",
+    "site. If it receives the grid operator's meter files for your meter, it sees all your "
+    "readings, and so when you use energy.",
+    "Your plans and the readings of your devices, as long as the operator is honest.",
     caveat="A dishonest operator can single out your demand by inventing members, if it gets the "
     "approvals that a new member needs. Your plans and your log show who joined or was left out.",
 )

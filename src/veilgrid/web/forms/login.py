@@ -1,6 +1,5 @@
 """Logging in with the access token, and the check that every form of a change passes."""
 
-import hmac
 from collections.abc import Awaitable, Callable
 from typing import Final
 from urllib.parse import parse_qsl
@@ -13,7 +12,7 @@ from starlette.responses import RedirectResponse, Response
 
 from veilgrid.errors import Finding, InputError, VeilgridError
 from veilgrid.web.middleware import LOGIN_AGE_S, Token
-from veilgrid.web.rendering import form_key, render_page, state_of
+from veilgrid.web.rendering import allows_change, form_key, render_page, state_of
 
 FORM_MEDIA_TYPE: Final = "application/x-www-form-urlencoded"
 
@@ -66,10 +65,11 @@ def require_login(request: Request) -> str:
 
 
 def check_form_key(request: Request, form: FormData) -> None:
-    """Reject a form that is not from a page which this browser has received after its login."""
-    presented = text_of(form, "token").encode("utf-8", "replace")
-    if not hmac.compare_digest(require_login(request).encode(), presented):
-        raise HTTPException(403, "the form is not from this server's page; reload the page")
+    """Reject a form that has neither the token nor the form key; a cookie changes nothing."""
+    require_login(request)
+    if not allows_change(request, text_of(form, "token")):
+        problem = "the form lacks the token; allow JavaScript, and log in again at /login"
+        raise HTTPException(403, problem)
 
 
 def change(
@@ -96,12 +96,12 @@ def login_page(request: Request) -> Response:
 
 
 async def log_in(request: Request) -> Response:
-    """Exchange the token for a cookie."""
+    """Exchange the token for a cookie that allows this client to read."""
     token = _token(request)
     if not token.matches(text_of(await read_form(request), "token")):
         problem = Finding("", "The token is wrong.")
         return render_page(request, "member_login.html.j2", None, 401, problems=[problem])
-    response, session = RedirectResponse("./", 303), token.derive_key("session")
+    response, session = RedirectResponse("./", 303), token.session(request)
     response.set_cookie(token.cookie_name, session, max_age=LOGIN_AGE_S, httponly=True)
     return response
 

@@ -6,6 +6,7 @@
 
   async function refresh() {
     const response = await fetch(source, { signal: AbortSignal.timeout(6 * intervalMs) });
+    if (response.redirected) location.reload(); // The login has to be renewed.
     const fresh = new DOMParser().parseFromString(await response.text(), "text/html");
     if (!response.ok || !fresh.getElementById("now")) throw new Error("this is not the page");
     for (const part of document.querySelectorAll("[data-live]")) {

@@ -1,0 +1,32 @@
+"use strict";
+// Keep the token in the storage of this origin, and add it to each form that changes something.
+// A browser sends a cookie to every port of a host, but gives this storage to no other port.
+(function () {
+  const { root, placeholder } = document.currentScript.dataset;
+  const name = "veilgrid token " + new URL(root, location.href).pathname;
+  const retryMs = 10000;
+
+  document.addEventListener("submit", (event) => {
+    const field = event.target.elements.token;
+    if (!field) return;
+    if (field.type === "password") localStorage.setItem(name, field.value);
+    else if (field.value === placeholder) field.value = localStorage.getItem(name) || placeholder;
+  });
+
+  const login = document.getElementById("login");
+  if (!login) return;
+  if (login.hasAttribute("data-rejected")) localStorage.removeItem(name);
+
+  // The cookie is valid for one client address, so a device that has moved logs in again.
+  function storedToken() {
+    if (Date.now() - Number(sessionStorage.getItem(name)) < retryMs) return "";
+    return localStorage.getItem(name);
+  }
+
+  const token = location.hash.slice(1) || storedToken();
+  if (!token) return;
+  history.replaceState(null, "", location.pathname);
+  login.elements.token.value = token;
+  login.requestSubmit();
+  sessionStorage.setItem(name, Date.now());
+})();
