@@ -13,7 +13,8 @@ from tests.support.short_day import six_bus_hours
 from veilgrid.cli import cli
 from veilgrid.coordination.coordinator import ExchangeSettings
 from veilgrid.coordination.loop import plan_exchange
-from veilgrid.coordination.neighbour.scheme import NeighbourSettings, plan_neighbour
+from veilgrid.coordination.neighbour.in_memory import plan_between_neighbours
+from veilgrid.coordination.neighbour.stopping import NeighbourSettings
 from veilgrid.errors import InputError
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.scenario.folders import save_scenario
@@ -29,6 +30,7 @@ RUN = {
     "dual_residual": NUMBER,
     "seconds": NUMBER,
     "messages": (int,),
+    "traffic": (str,),
     "bytes": (int,),
     "certificate": {"accepted": FLAG, "primal": NUMBER, "dual": NUMBER, "gap": NUMBER},
     "ac_check": {"passed": FLAG, "vm_min_pu": NUMBER, "vm_max_pu": NUMBER, "loading_max": NUMBER},
@@ -112,7 +114,7 @@ def short(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setitem(SCHEMES, "exchange", replace(SCHEMES["exchange"], solve=exchange))
     few = NeighbourSettings(iteration_count_max=3)
-    shortened = partial(plan_neighbour, settings=few)
+    shortened = partial(plan_between_neighbours, settings=few)
 
     def neighbour(day, limits, _start, progress):
         return shortened(day, limits, progress=progress)

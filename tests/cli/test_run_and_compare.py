@@ -197,7 +197,12 @@ def test_an_infeasible_day_ends_with_one_and_names_bus_and_interval(capsys, infe
     assert output["cost"] is None
     assert output["certificate"]["accepted"] is False
     assert output["ac_check"]["passed"] is False
-    assert output["settlement"] == {"sum": None, "individually_rational": None, "sites": []}
+    assert output["settlement"] == {
+        "sum": None,
+        "individually_rational": None,
+        "sites": [],
+        "lines": [],
+    }
     assert output["infeasible"]
     buses = {bus.name for bus in open_scenario("six-bus").network.buses}
     for row in output["infeasible"]:

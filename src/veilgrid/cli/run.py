@@ -57,7 +57,7 @@ Schemes:
   central           one operator solves the whole optimal power flow
   ledger            central, with all data on a BFT ledger
   exchange          exchange ADMM with a coordinator that sees net demands
-  neighbour         exchange, with an estimate of peer-to-peer traffic
+  neighbour         ADMM by messages between neighbours, without a coordinator
   neighbour-ledger  neighbour, with all data on a BFT ledger
   masked            exchange, with obfuscated problems solved by third parties
   sealed            exchange under secure multi-party computation (MPC)
@@ -98,8 +98,8 @@ _EACH_HELP = (
 @click.option(
     "--coordination",
     type=click.Choice(_COORDINATIONS),
-    help="ADMM variant; published is the consensus ADMM of Sun 2024, with one consensus "
-    "constraint per branch. Default: the scheme's own variant.",
+    help="ADMM variant: exchange has a coordinator, neighbour sends one message up and one down "
+    "each line, and published is the averaging of Sun 2024. Default: the scheme's own variant.",
 )
 @click.option("--out", type=click.Path(path_type=Path), help="Folder for results and report.")
 @click.option("--resume", "is_resumed", is_flag=True, help=_RESUME_HELP)
@@ -356,12 +356,10 @@ def _resolve_scheme(scheme: str | None, coordination: str | None) -> tuple[str, 
     if coordination is None:
         return scheme or _DEFAULT_SCHEME, None
     scheme_name = scheme or ("exchange" if coordination == "exchange" else "neighbour")
-    if coordination == (
-        SCHEMES[scheme_name].coordination if SCHEMES[scheme_name].variants else scheme_name
-    ):
+    if coordination == SCHEMES[scheme_name].coordination:
         return scheme_name, None
     if coordination not in SCHEMES[scheme_name].variants:
-        variants = list(SCHEMES[scheme_name].variants)
+        variants = SCHEMES[scheme_name].coordinations
         raise InputError(
             [
                 Finding(
@@ -402,6 +400,7 @@ def _totals(scheme: str, summaries: list[Summary]) -> Summary:
     costs = [day["cost"] for day in summaries]
     cost_alone = sum(day["cost_alone"] for day in summaries)
     cost = None if None in costs else sum(costs)
+    is_measured = all(day.get("traffic") == "measured" for day in summaries)
     return {
         "scheme": scheme,
         "status": next((d["status"] for d in summaries if d["status"] != "converged"), "converged"),
@@ -412,5 +411,6 @@ def _totals(scheme: str, summaries: list[Summary]) -> Summary:
         "seconds": sum(day["seconds"] for day in summaries),
         "messages": sum(day["messages"] for day in summaries),
         "bytes": sum(day["bytes"] for day in summaries),
+        "traffic": "measured" if is_measured else "estimated",
         "days": summaries,
     }

@@ -1,7 +1,7 @@
 """The result of a coordination run, common to all schemes."""
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any, NamedTuple
 
@@ -119,3 +119,11 @@ class CoordinationResult:
     def iteration_count(self) -> int:
         """Number of iterations done."""
         return len(self.history)
+
+    def with_traffic_of(self, other: "CoordinationResult") -> "CoordinationResult":
+        """Return this result with the messages and bytes of another run for the same day added."""
+        return replace(
+            self,
+            message_count=self.message_count + other.message_count,
+            byte_count=self.byte_count + other.byte_count,
+        )

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from veilgrid.coordination.optimality_gap import DayCertificate
 from veilgrid.coordination.outcome import (
     CoordinationResult,
+    Progress,
     RunStatus,
 )
 from veilgrid.errors import Finding
@@ -42,6 +43,8 @@ class Replan:
         The number of iterations that it took.
     findings
         The limits that it exceeded.
+    history
+        The residuals of its iterations, if the scheme reports them.
     """
 
     margin_pu: float
@@ -49,6 +52,7 @@ class Replan:
     cost: float
     iteration_count: int
     findings: tuple[Finding, ...]
+    history: tuple[Progress, ...] = field(default=(), repr=False)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -57,6 +61,8 @@ class DayPlan:
 
     Attributes
     ----------
+    coordination
+        The scheme's ADMM variant, or ``None`` if it solves a single problem.
     outcome
         The status, set-points and prices of the coordination run.
     certificate, ac_check, settlement
@@ -76,6 +82,7 @@ class DayPlan:
     """
 
     scheme: str
+    coordination: str | None = None
     day: Day
     outcome: CoordinationResult
     alone: CoordinationResult

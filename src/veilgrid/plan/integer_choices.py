@@ -177,6 +177,7 @@ def _alternate_runs_and_decisions(
         if certificate.is_accepted and certificate.gap <= IMPROVEMENT_MIN:
             break
         outcome = solve(fix_day_decisions(day, result.setpoints, result.price_p), outcome.warm)
+        result = result.with_traffic_of(outcome)
         if not _is_usable(outcome):
             break
         candidate = _decide_all(day, limits, outcome.setpoints, is_central=is_central)
@@ -188,8 +189,8 @@ def _alternate_runs_and_decisions(
             outcome,
             setpoints=candidate.setpoints,
             history=history,
-            message_count=result.message_count + outcome.message_count,
-            byte_count=result.byte_count + outcome.byte_count,
+            message_count=result.message_count,
+            byte_count=result.byte_count,
         )
         has_converged = (
             not best.violates_limits

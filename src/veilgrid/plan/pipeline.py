@@ -21,7 +21,13 @@ from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.integer_choices import DecisionStage, with_local_decisions
 from veilgrid.plan.replanning import Attempt, plan_until_ac_feasible
 from veilgrid.plan.schemes import Scheme, Solver, get_scheme
-from veilgrid.plan.settlement import SettlementRule, settle, settle_alone, settle_with_payments
+from veilgrid.plan.settlement import (
+    SettlementRule,
+    settle,
+    settle_alone,
+    settle_with_payments,
+    with_line_payments,
+)
 from veilgrid.plan.standalone import plan_standalone_in_network
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.sealed.size_limits import check_size
@@ -98,6 +104,7 @@ def plan_day(
     )
     initial_plan = DayPlan(
         scheme=scheme,
+        coordination=selected_scheme.coordination,
         day=day,
         outcome=unconstrained,
         alone=in_network or unconstrained,
@@ -164,15 +171,32 @@ def _certify_and_settle(scheme: Scheme, plan: DayPlan, rule: SettlementRule) -> 
         settlement = settle_alone(day, outcome.setpoints)
         return replace(plan, certificate=certificate, settlement=settlement)
     certificate, duals = certify(
-        day, plan.limits, outcome.setpoints, outcome.price_p, outcome.price_q
+        _without_excluded(day, outcome),
+        plan.limits,
+        outcome.setpoints,
+        outcome.price_p,
+        outcome.price_q,
     )
     plans, prices = (outcome.setpoints, plan.alone.setpoints), (duals.price_p, duals.price_q)
     if outcome.payments is None or rule == "marginal":
-        settlement = settle(day, *plans, *prices, float(duals.rent.sum()), rule)
+        settlement = settle(day, *plans, *prices, float(duals.rent.sum()), rule, outcome.excluded)
     else:
         settlement = settle_with_payments(day, *plans, *prices, outcome.payments, outcome.rent)
+    if scheme.is_between_neighbours:
+        settlement = with_line_payments(day, settlement)
     outcome = replace(outcome, price_p=duals.price_p, price_q=duals.price_q)
     return replace(plan, outcome=outcome, certificate=certificate, settlement=settlement)
+
+
+def _without_excluded(day: Day, outcome: CoordinationResult) -> Day:
+    """Return the day that was solved, in which excluded sites have no flexibility."""
+    if not outcome.excluded:
+        return day
+    sites = list(day.sites)
+    for bus in outcome.excluded:
+        forecast = outcome.setpoints[bus]
+        sites[bus] = replace(sites[bus], lower=forecast, upper=forecast)
+    return replace(day, sites=tuple(sites))
 
 
 def _record_settlement(plan: DayPlan) -> DayPlan:

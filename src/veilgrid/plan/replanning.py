@@ -81,7 +81,7 @@ def plan_until_ac_feasible(
     passes.
     """
     replans: list[Replan] = []
-    rejected = None
+    rejected: DayPlan | None = None
     while True:
         day, limits = attempt.day, attempt.limits
         outcome = coordinate_with_decisions(
@@ -92,6 +92,8 @@ def plan_until_ac_feasible(
             scheme.decision_stage,
             attempt.standalone,
         )
+        if rejected is not None:
+            outcome = outcome.with_traffic_of(rejected.outcome)
         replans += [
             _describe_rejected_plan(day.network, rejected_plan)
             for rejected_plan in outcome.rejected_plans
@@ -124,6 +126,7 @@ def plan_until_ac_feasible(
                 cost=day.cost(outcome.setpoints),
                 iteration_count=outcome.iteration_count,
                 findings=check.findings,
+                history=outcome.history,
             )
         )
         attempt = tighter

@@ -2,11 +2,10 @@
 
 A scheme is a method by which the sites (the loads and devices of each bus) arrive at a plan.
 ``alone`` is the stand-alone baseline and ``central`` a single optimisation. ``exchange`` is ADMM
-with a coordinator, and ``neighbour`` is the same iteration with an estimate of the traffic that it
-would need between adjacent buses. ``ledger`` and ``neighbour-ledger`` are ``central`` and
-``neighbour`` with all data on a pBFT ledger. ``masked`` outsources randomly transformed subproblems
-to workers, and ``sealed`` runs ADMM under secure multi-party computation. A site's bid is the
-description of its devices and costs.
+with a coordinator, and ``neighbour`` is ADMM by messages between adjacent buses, without one.
+``ledger`` and ``neighbour-ledger`` are ``central`` and ``neighbour`` with all data on a pBFT
+ledger. ``masked`` outsources randomly transformed subproblems to workers, and ``sealed`` runs ADMM
+under secure multi-party computation. A site's bid is the description of its devices and costs.
 
 Each solver imports its protocol when it is called, so that a run loads only the scheme it uses.
 """
@@ -14,6 +13,7 @@ Each solver imports its protocol when it is called, so that a run loads only the
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from veilgrid.coordination.baselines import plan_central, plan_standalone
@@ -32,6 +32,7 @@ from veilgrid.secret import Randomness, SystemRandomness
 from veilgrid.tables.reader import suggest_name
 
 if TYPE_CHECKING:
+    from veilgrid.coordination.neighbour.stopping import Coordination
     from veilgrid.scenario.scenario import Scenario
     from veilgrid.sealed.scheme import RunState
 
@@ -69,7 +70,7 @@ class Scheme:
         The ADMM variant that the scheme runs; ``None`` if it solves a single problem.
     variants
         Other ADMM variants, by name; ``published`` is the consensus ADMM of [Sun 2024], described
-        in [coordination 11.2].
+        in [coordination 11.4].
     decision_stage
         The stage at which sites make their integer decisions.
     is_randomised
@@ -110,6 +111,16 @@ class Scheme:
         return ("validator", "worker") if self.uses_masking else ()
 
     @property
+    def coordinations(self) -> tuple[str, ...]:
+        """The names of all its ADMM variants, its own first."""
+        return () if self.coordination is None else (self.coordination, *self.variants)
+
+    @property
+    def is_between_neighbours(self) -> bool:
+        """True if sites agree with their neighbours, and pay them, without a coordinator."""
+        return self.coordination in ("neighbour", "published")
+
+    @property
     def is_replanned(self) -> bool:
         """True if the pipeline plans again after a plan fails the AC power flow."""
         return self.is_joint and not self.uses_mpc
@@ -131,10 +142,10 @@ def get_scheme(name: str, coordination: str | None = None) -> Scheme:
         advice = suggest_name(name, SCHEMES) or f"one of {', '.join(SCHEMES)}"
         raise InputError([Finding("scheme", f"is {name!r}, there is no such scheme", advice)])
     scheme = SCHEMES[name]
-    if coordination is None:
+    if coordination in (None, scheme.coordination):
         return scheme
     if coordination not in scheme.variants:
-        others = ", ".join(scheme.variants)
+        others = ", ".join(scheme.coordinations)
         advice = f"one of {others}, or leave it out" if others else "leave it out"
         problem = f"is {coordination!r}, {name} has no such variant"
         raise InputError([Finding("coordination", problem, advice)])
@@ -176,7 +187,7 @@ def _solve_central(
 def _solve_alone(
     day: Day, _limits: Limits, _start: object, _progress: ProgressCallback | None
 ) -> CoordinationResult:
-    return plan_standalone(day)
+    return replace(plan_standalone(day), is_traffic_measured=True)  # Nothing is sent.
 
 
 def _solve_exchange(
@@ -186,11 +197,17 @@ def _solve_exchange(
 
 
 def _solve_neighbour(
-    day: Day, limits: Limits, start: object, progress: ProgressCallback | None
+    day: Day,
+    limits: Limits,
+    start: object,
+    progress: ProgressCallback | None,
+    coordination: "Coordination" = "neighbour",
 ) -> CoordinationResult:
-    from veilgrid.coordination.neighbour.scheme import plan_neighbour
+    from veilgrid.coordination.neighbour.in_memory import plan_between_neighbours
+    from veilgrid.coordination.neighbour.stopping import NeighbourSettings
 
-    return plan_neighbour(day, limits, start=start, progress=progress)
+    settings = NeighbourSettings(coordination=coordination)
+    return plan_between_neighbours(day, limits, settings, start, progress)
 
 
 def _solve_ledger(
@@ -264,15 +281,6 @@ def _solve_masked_consensus(
     return plan_masked_consensus(
         day, limits, source, CONSENSUS_SETTINGS, progress=progress
     ).coordination
-
-
-def _solve_neighbour_consensus(
-    day: Day, limits: Limits, _start: object, progress: ProgressCallback | None
-) -> CoordinationResult:
-    from veilgrid.coordination.neighbour.scheme import plan_neighbour
-    from veilgrid.masked.variants.masked_consensus import CONSENSUS_SETTINGS
-
-    return plan_neighbour(day, limits, CONSENSUS_SETTINGS, progress=progress)
 
 
 def _solve_sealed(
@@ -352,23 +360,23 @@ SCHEMES: dict[str, Scheme] = {
             name="neighbour",
             solve=_solve_neighbour,
             exposed="parents see sums over their subtree, for a leaf its own net demand; "
-            "all see prices and binding limits",
+            "children see their parent's prices and voltage",
             coordination="neighbour",
             variants={
                 "published": Variant(
-                    _solve_neighbour_consensus,
-                    "neighbours see the copies of the edge they share, flows and voltage, in every "
-                    "iteration",
+                    partial(_solve_neighbour, coordination="published"),
+                    "neighbours see the flows and the voltage of their common line in every "
+                    "iteration; parents see sums over their subtree",
                 )
             },
             description="sites plan for themselves and agree with their neighbours",
             seen_by="neighbours",
             exposure_details=(
-                "In every iteration a parent bus sees sums over its subtree: net demand, ADMM "
-                "states, costs and payments. At the end of a feeder these are one site's values, "
-                "and its responses to many prices reveal much about its devices. Children see "
-                "their parent's voltage; everybody sees all prices and which limits bind. Device "
-                "data and set-points are not sent."
+                "In every iteration a parent bus sees sums over its subtree: net demand, device "
+                "costs, how far demand can move, and the room to the voltage limits. At the end "
+                "of a feeder these are one site's values, and its responses to many prices reveal "
+                "much about its devices. Children see their parent's prices and voltage, and the "
+                "tariff. Device data and set-points are not sent."
             ),
             audit_verdict=(
                 "Devices and costs stay at the site. Its neighbours together know its net demand "

@@ -8,14 +8,18 @@ sum to zero, and costs of all sites to the cost of the plan.
 Where limits bind, marginal prices can leave some sites worse off than stand-alone operation
 (``alone``) although the community saves. Make-whole payments (:func:`make_whole`) correct that.
 They are part of the settlement unless the rule ``marginal`` is requested.
+
+A site that was excluded from the plan pays the tariff for its forecast, as if it stood alone, so
+refusing does not pay. The difference from its nodal payment is part of the rent [coordination 12].
 """
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 import numpy as np
 
+from veilgrid.coordination.neighbour.answer import LinePayment, route_payments
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
 
@@ -67,11 +71,14 @@ class Settlement:
     rent_expected
         The same rent, computed independently of the payments from the shadow prices and bounds of
         the binding network constraints.
+    lines
+        Where neighbours pay each other, the payment across each line before make-whole payments.
     """
 
     accounts: tuple[Account, ...]
     rent: int
     rent_expected: int
+    lines: tuple[LinePayment, ...] = ()
 
     @property
     def total(self) -> int:
@@ -97,6 +104,7 @@ def settle(
     price_q: Floats,
     rent_expected: float,
     rule: SettlementRule = "make-whole",
+    excluded: Collection[int] = (),
 ) -> Settlement:
     """Settle a plan at nodal prices.
 
@@ -112,13 +120,33 @@ def settle(
         The shadow prices times the bounds of the binding network constraints.
     rule
         Whether sites that would lose are made whole.
+    excluded
+        The buses of the sites that are charged as if they stood alone. They neither receive nor
+        fund make-whole payments.
     """
     demand_p, demand_q = day.demands(setpoints)
     marginal_payments = (price_p * demand_p + price_q * demand_q).sum(axis=1)
+    for bus in excluded:
+        charge = day.exchange_cost(demand_p[bus])
+        rent_expected += charge - float(marginal_payments[bus])
+        marginal_payments[bus] = charge
     exchange = day.exchange_cost(demand_p.sum(axis=0))
     return _build_accounts(
-        day, setpoints, setpoints_alone, marginal_payments, exchange, rent_expected, rule
+        day, setpoints, setpoints_alone, marginal_payments, exchange, rent_expected, rule, excluded
     )
+
+
+def with_line_payments(day: Day, settlement: Settlement) -> Settlement:
+    """Add the payments by which each site settles with its neighbours only."""
+    names = [account.site for account in settlement.accounts]
+    parents = {
+        name: names[parent] if parent >= 0 else None
+        for name, parent in zip(names, day.network.tree.parent.tolist(), strict=True)
+    }
+    payments = {
+        account.site: account.payment - account.made_whole for account in settlement.accounts
+    }
+    return replace(settlement, lines=route_payments(parents, payments))
 
 
 def settle_with_payments(
@@ -228,6 +256,7 @@ def _build_accounts(
     exchange: float,
     rent_expected: float,
     rule: SettlementRule | list[int],
+    excluded: Collection[int] = (),
 ) -> Settlement:
     """Build the accounts from the marginal payments (bus,) and the cost of the exchange.
 
@@ -251,6 +280,8 @@ def _build_accounts(
                 costs_alone, site_costs, payments, strict=True
             )
         ]
+        for bus in excluded:
+            gains[bus] = 0
         adjustments = make_whole(gains, rent)
     elif rule != "marginal":
         adjustments = [final - payment for final, payment in zip(rule, payments, strict=True)]

@@ -67,6 +67,7 @@ def summary_of(
         "settlement": _settlement(plan) if has_plan else _no_settlement(),
         "messages": outcome.message_count,
         "bytes": outcome.byte_count,
+        "traffic": "measured" if outcome.is_traffic_measured else "estimated",
         "exposed": scheme.variants.get(coordination or "", scheme).exposed,
         "margin_pu": plan.margin_pu,
         "replans": [
@@ -145,7 +146,7 @@ def _losses(plan: DayPlan) -> Summary:
 
 
 def _no_settlement() -> Summary:
-    return {"sum": None, "individually_rational": None, "sites": []}
+    return {"sum": None, "individually_rational": None, "sites": [], "lines": []}
 
 
 def _settlement(plan: DayPlan) -> Summary:
@@ -173,6 +174,10 @@ def _settlement(plan: DayPlan) -> Summary:
                 "made_whole": account.made_whole / MICRO,
             }
             for account in settlement.accounts
+        ],
+        "lines": [
+            {"from": line.payer, "to": line.payee, "amount": line.amount / MICRO}
+            for line in settlement.lines
         ],
     }
 

@@ -264,7 +264,8 @@ def _traffic(summary: Mapping[str, Any]) -> str:
         return ""
     if messages == 0.0:
         return "no messages"
-    return f"{messages:,.0f} messages, {format_bytes(sent)}"
+    note = " (estimated)" if summary.get("traffic") == "estimated" else ""
+    return f"{messages:,.0f} messages, {format_bytes(sent)}{note}"
 
 
 def format_bytes(amount: float) -> str:

@@ -55,6 +55,12 @@ _SETPOINTS_MAX = 10_000
     "large day.",
 )
 @click.option(
+    "--coordination",
+    type=click.Choice(["neighbour", "published"]),
+    help="ADMM variant of the schemes that can plan without a coordinator. Default: each scheme's "
+    "own variant.",
+)
+@click.option(
     "--attacks/--no-attacks",
     "is_attacked",
     default=True,
@@ -68,6 +74,7 @@ _SETPOINTS_MAX = 10_000
 def compare(
     scenario: str,
     schemes: str | None,
+    coordination: str | None,
     is_attacked: bool,
     is_best_effort: bool,
     out: Path | None,
@@ -85,6 +92,7 @@ def compare(
     requested = None if schemes is None else _parse_schemes(schemes)
     loaded = open_scenario(scenario, best_effort=is_best_effort)
     names = requested or _default_schemes(loaded)
+    _check_coordination(coordination, names)
     for name in names:
         RunOptions(scheme=name).check_size(loaded)
     check_result_folders([] if out is None else [out / name for name in names])
@@ -92,7 +100,7 @@ def compare(
     _print_skipped(skipped)
     warnings = print_warnings(loaded.remarks)
     trials = [
-        _Trial(loaded, name, seed, is_attacked and name in names, is_best_effort)
+        _Trial(loaded, name, coordination, seed, is_attacked and name in names, is_best_effort)
         for name in dict.fromkeys([*names, "central"])
     ]
     results: dict[str, _SchemeResult] = {}
@@ -132,10 +140,12 @@ class _Trial:
     """One scheme to be compared.
 
     With ``is_best_effort``, an infeasible day is planned with the least unserved demand.
+    ``coordination`` applies only if the scheme has that variant.
     """
 
     scenario: Scenario
     scheme: str
+    coordination: str | None
     seed: int | None
     is_attacked: bool
     is_best_effort: bool
@@ -173,7 +183,8 @@ def _run_trial(trial: _Trial) -> _SchemeResult:
     uses_processes = SCHEMES[scheme].uses_mpc and trial.seed is None
     # The keyword "drive" of plan_day runs the MPC participants as separate processes.
     solver_options = {"drive": ProcessSolver(log=notify)} if uses_processes else {}
-    options = RunOptions(scheme=scheme, is_best_effort=trial.is_best_effort)
+    variant = trial.coordination if trial.coordination in SCHEMES[scheme].variants else None
+    options = RunOptions(scheme=scheme, coordination=variant, is_best_effort=trial.is_best_effort)
     plan, summary = plan_with_progress(scenario, options, randomness, **solver_options)
     if summary["status"] == "aborted":
         raise RunAborted(f"stopped by Ctrl-C during {scheme}; nothing was compared")
@@ -214,6 +225,16 @@ def _parse_schemes(text: str) -> list[str]:
             ]
         )
     return names
+
+
+def _check_coordination(coordination: str | None, names: list[str]) -> None:
+    """Reject a variant that none of the compared schemes has."""
+    if coordination is None or any(coordination in SCHEMES[name].coordinations for name in names):
+        return
+    suitable = [name for name, scheme in SCHEMES.items() if coordination in scheme.coordinations]
+    problem = f"is {coordination}, which none of the compared schemes supports"
+    advice = f"leave it out, or add {' or '.join(suitable)} to --schemes"
+    raise InputError([Finding("--coordination", problem, advice)])
 
 
 def _default_schemes(scenario: Scenario) -> list[str]:

@@ -179,6 +179,7 @@ class StoppingRule:
         forecast = surroundings.profiles(len(supply.buy))[0][0]
         turnover = exchange_cost(supply, np.abs(forecast))
         self._reference_cost_min = max(0.005 * turnover, REFERENCE_COST_MIN)
+        self._peak_cost = surroundings.units.price * surroundings.subtree.peak_sum * len(forecast)
         tariff_max = float(np.abs([supply.buy, supply.sell]).max())
         self._price_max = PRICE_FACTOR_MAX * (tariff_max or surroundings.units.price)
         self.margin = 0.0
@@ -203,7 +204,9 @@ class StoppingRule:
             float(negated_highest.max()) + supply.voltage_squared,
         )
         self._iteration = iteration
-        self._allowed_gap = self._gap_max * max(abs(cost), self._reference_cost_min)
+        # Sites declare their device costs, so a cap keeps a false one from widening the tolerance.
+        reference_cost = min(abs(cost), max(4.0 * abs(bill), self._peak_cost))
+        self._allowed_gap = self._gap_max * max(reference_cost, self._reference_cost_min)
         self._network_gap = (
             feeder.limit_gap
             - supply.voltage_squared * _total(voltage_value)
