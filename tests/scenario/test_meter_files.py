@@ -450,7 +450,7 @@ def test_an_archive_and_wrong_settings_are_named(tmp_path):
     [
         ("Energie A", "Energie B", "mill"),
         ("Otto", "Anto", "mill"),
-        ("Dirk Bezug", "Dirk Lieferung", "Dirk"),
+        ("Dirk Bezug", "Dirk Lieferung", "mill"),
         ("Bezug", "Lieferung", "mill"),
     ],
 )

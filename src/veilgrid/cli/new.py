@@ -7,19 +7,22 @@ from typing import Any
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
 import click
+from click.core import ParameterSource
 
+from veilgrid.cli.billing.questions import with_answers
+from veilgrid.cli.billing.tariff_options import tariff_options
 from veilgrid.cli.console import escape_controls
 from veilgrid.cli.warnings import print_warnings
-from veilgrid.errors import Finding, InputError
+from veilgrid.errors import Finding, InputError, RowsOutsideHorizon
 from veilgrid.scenario.folders import save_files
 from veilgrid.scenario.metered.community import community_of
 from veilgrid.scenario.meters.model import DIRECTIONS, MeterOptions
 from veilgrid.scenario.meters.reader import read_meters
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.scenario.settings import toml_line
+from veilgrid.scenario.tariff.options import TariffOptions, name_options
 from veilgrid.scenario.templates import TEMPLATES, render_template
 from veilgrid.tables.diagnostics import Diagnostics, suggest_name
-from veilgrid.tables.reader import parse_quantity
 
 _EXAMPLES = """\b
 Examples:
@@ -38,7 +41,10 @@ _DEFAULT_PRICES = {"buy": "30 ct/kWh", "sell": "8 ct/kWh"}
 @click.argument("folder", type=click.Path(path_type=Path))
 @click.option("--day", help="Day to plan, e.g. 2026-05-04. Default: tomorrow.")
 @click.option(
-    "--time-zone", default=_DEFAULT_ZONE, show_default=True, help="Time zone of the scenario."
+    "--time-zone",
+    default=_DEFAULT_ZONE,
+    show_default=True,
+    help="Time zone of the scenario. Meter files in another one replace the default.",
 )
 @click.option(
     "--empty",
@@ -57,12 +63,12 @@ _DEFAULT_PRICES = {"buy": "30 ct/kWh", "sell": "8 ct/kWh"}
     type=click.Choice(DIRECTIONS),
     help="Direction of the meter files that do not state theirs.",
 )
-@click.option("--buy", metavar="PRICE", help='Price of energy from the grid. Default: "30 ct/kWh".')
-@click.option("--sell", metavar="PRICE", help='Price of feed-in. Default: "8 ct/kWh".')
+@tariff_options
 @click.option(
     "--tariff",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="Table of the grid's buy and sell prices, in place of fixed prices.",
+    help="Table of the grid's buy and sell prices, in place of fixed prices. Without it, the "
+    'prices are "30 ct/kWh" and "8 ct/kWh" unless --buy and --sell are given.',
 )
 @click.option("--currency", help="Currency of the prices. Default: EUR.")
 @click.option(
@@ -99,7 +105,7 @@ def new(
             raise InputError([Finding("--empty", "does not apply: the meter files give the loads")])
         _new_community(folder, time_zone, as_json=as_json, **community)
         return
-    if given := [f"--{option}" for option, value in community.items() if value]:
+    if given := [f"--{option.replace('_', '-')}" for option, value in community.items() if value]:
         advice = f"write veilgrid new {_COMMUNITY} {folder}"
         raise InputError([Finding(", ".join(given), f"does not apply to a {kind}", advice)])
     name = folder.absolute().name
@@ -140,11 +146,30 @@ def _new_community(
     if not meters:
         raise InputError([Finding("--meters", "is missing", "name the folder of meter files")])
     diagnostics = Diagnostics()
-    options = MeterOptions(unit=unit, zone=zone, direction=direction or "", allows_gaps=True)
-    data = read_meters(meters, options, diagnostics)
+    source = click.get_current_context().get_parameter_source("time_zone")
+    options = MeterOptions(
+        unit=unit,
+        zone=zone,
+        is_zone_assumed=source is ParameterSource.DEFAULT,
+        direction=direction or "",
+        allows_gaps=True,
+    )
+    data = with_answers(lambda: read_meters(meters, options, diagnostics))
+    if options.is_zone_assumed:
+        used = data.horizon.time_zone or f"UTC{data.horizon.start[-6:]}"
+        cause = "is assumed" if used == zone else "is taken from the meter files"
+        advice = "name the zone in which the tariff's hours apply"
+        diagnostics.add_warning("--time-zone", f"is not given, so {used} {cause}", advice)
     community = community_of(data, battery, diagnostics)
     files = {name: text.encode() for name, text in community.files.items()}
-    section = {key: price for key, price in prices.items() if price}
+    grid = TariffOptions(
+        buy=prices["buy"] or "",
+        sell=prices["sell"] or "",
+        price=prices["price_column"] or "",
+        unit=prices["price_unit"] or "",
+    )
+    grid.source(currency or "EUR", diagnostics)  # This validates the options.
+    section = grid.section()
     if tariff is not None:
         section["file"] = "tariff" + "".join(tariff.suffixes[-1:])
         files[section["file"]] = tariff.read_bytes()
@@ -152,14 +177,18 @@ def _new_community(
         section[key] = _DEFAULT_PRICES[key]
         problem = f"is not given, so {section[key]} is assumed"
         diagnostics.add_warning(f"--{key}", problem, f"correct it in {folder}/scenario.toml")
-    for key, price in prices.items():
-        if price and getattr(parse_quantity(price)[1], "kind", "") != "price":
-            advice = f'give a price with its unit, such as "{_DEFAULT_PRICES[key]}"'
-            raise InputError([Finding(f"--{key}", f"is {price!r}", advice)])
     settings = community.settings(folder.absolute().name, currency or "EUR")
     lines = [settings, "[tariff]", *(toml_line(*entry) for entry in section.items()), ""]
     files["scenario.toml"] = "\n".join(lines).encode()
-    Scenario.from_files(files)  # This validates the files before they are written.
+    try:
+        remarks = Scenario.from_files(files).remarks  # This validates the files.
+    except InputError as error:
+        raise InputError(name_options(error.findings)) from None
+    diagnostics.warnings += name_options(
+        remark
+        for remark in remarks
+        if remark.where.startswith("tariff") and not isinstance(remark, RowsOutsideHorizon)
+    )
     target = save_files(files, folder)
     warnings, horizon = print_warnings(diagnostics.warnings), community.horizon
     first, last = (f"{horizon.local_time(t):%Y-%m-%d}" for t in (0, horizon.interval_count - 1))

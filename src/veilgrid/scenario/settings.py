@@ -18,6 +18,7 @@ from veilgrid.tables.reader import (
 from veilgrid.tables.units import unit_of
 
 FILE = "scenario.toml"
+TOML_BYTES_MAX = 2**20
 SECTIONS = "sections"
 """The key under which :func:`read_settings` returns the TOML sections, such as ``[[load]]``.
 
@@ -70,10 +71,18 @@ DEFAULTS = {"base_mva": 1.0, "slack_voltage_pu": 1.0}
 KEYS = (*TEXT_SETTINGS, *NUMBER_SETTINGS)
 
 
+def read_toml(file: str, data: bytes, diagnostics: Diagnostics) -> dict[str, Any] | None:
+    """Return the keys of a file of settings, or report why it cannot be parsed."""
+    if len(data) > TOML_BYTES_MAX:
+        diagnostics.add_error(file, f"has more than {TOML_BYTES_MAX >> 20} MB", "is it a table?")
+        return None
+    text = decode_text(file, data, diagnostics)
+    return None if text is None else parse_toml(file, text, diagnostics)
+
+
 def read_settings(data: bytes, diagnostics: Diagnostics) -> dict[str, Any]:
     """Return the valid settings with their defaults, and report the invalid ones."""
-    text = decode_text(FILE, data, diagnostics)
-    raw = None if text is None else parse_toml(FILE, text, diagnostics)
+    raw = read_toml(FILE, data, diagnostics)
     if raw is None:
         return {}
     sections = {}

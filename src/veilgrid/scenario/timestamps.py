@@ -50,7 +50,7 @@ _MONTHS: Final = {
 }
 """First letters of the months in English and German."""
 _DAY_AND_NAME: Final = re.compile(
-    r"(\d\d?)(?:\.|st|nd|rd|th)?[ -]*([^\W\d]{3,9})\.?[ ,-]*(\d{4}|\d\d)\b"
+    r"(\d\d?)(?:\.|st|nd|rd|th)?[ /-]*([^\W\d]{3,9})\.?[ ,/-]*(\d{4}|\d\d)\b"
 )
 _NAME_AND_DAY: Final = re.compile(r"\b([^\W\d]{3,9})\.? (\d\d?)(?:st|nd|rd|th)?,? (\d{4})\b")
 _SERIAL_DATE: Final = re.compile(r"[34]\d{4}([.,]\d+)?")

@@ -243,6 +243,7 @@ class _Converter:
             minutes_max=720,
             allows_gaps=True,
             allows_mixed_registers=True,
+            tries_settings=False,
         )
         return read_meters([self.file, section, *self.settings], options, diagnostics)
 

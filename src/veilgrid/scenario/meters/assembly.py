@@ -13,8 +13,8 @@ from veilgrid.grid.network import Floats
 from veilgrid.scenario.meters import faults
 from veilgrid.scenario.meters.channels import UNIT_ADVICE, Channel
 from veilgrid.scenario.meters.generation import STANDBY_KWH, GenerationRules, advise_import
-from veilgrid.scenario.meters.model import Meter, MeterOptions, Quality, UnclearFlow
-from veilgrid.scenario.meters.naming import name_of_file
+from veilgrid.scenario.meters.labels import name_of_file
+from veilgrid.scenario.meters.model import Meter, MeterOptions, Quality, Unclear, UnclearFlow
 from veilgrid.scenario.meters.resampling import Series, combine
 from veilgrid.scenario.meters.settings import FileSettings, advise
 from veilgrid.scenario.meters.times import DAY, wall_times
@@ -26,6 +26,7 @@ _MAIN_METER: Final = re.compile(
     r"(main|grid|netz|haupt|summen|gesamt|total|sum|community|pcc|hausanschluss|netzanschluss|trafo|"
     r"transformer|building)(meter|zähler|zaehler|connection|total)?"
 )
+_VARYING: Final = re.compile(r"\([\d.,]+ kWh\)|\d+[-./]\d\d[-./]\d{2,4}( \d\d:[\d:]+)?")
 _HOUSEHOLD_KW: Final = (0.005, 50.0)
 """A meter whose average power lies outside this range gets a warning."""
 
@@ -63,7 +64,7 @@ class Assembler:
                 if (is_negative := drawn_series.kwh < 0).any():
                     self._reject_sign(drawn_series, is_negative)
         is_load_known = load is not None and ("import" in series or generation is not None)
-        flows = self._flows(series)
+        flows = self._flows(series) or self._without_flows(series)
         if len(flows) == 2:
             flows = self._completed(flows)
         first = next(iter(flows.values()))
@@ -83,6 +84,7 @@ class Assembler:
             c.label.text if c.is_table else name_of_file(c.file) * (not c.label.name)
             for c in channels
         ]
+        aliases += [channel.header_name for channel in channels]
         units = [f"{label.unit}{' register' * label.is_register}" for label in labels]
         return Meter(
             name=name,
@@ -91,12 +93,14 @@ class Assembler:
             quality=quality,
             directions=tuple(flows),
             aliases=tuple(alias for alias in dict.fromkeys(aliases) if alias not in ("", name)),
+            metering_points=tuple(sorted({label.identifier for label in labels} - {""})),
             owner=labels[0].owner,
             is_named=any(label.name not in ("", label.identifier) for label in labels),
             generation_kwh=np.abs(generation.kwh) if generation else None,
             load_kwh=load.kwh if load and is_load_known else None,
             files=tuple(dict.fromkeys(channel.file for channel in channels)),
             reading=" and ".join(dict.fromkeys(units)),
+            read_as=_describe_reading(by_role),
             locations=(first.channel.file, first.channel.column),
             lines=first.lines,
         )
@@ -195,6 +199,8 @@ class Assembler:
         is_net = plain and (plain.channel.label.role or self.options.direction) == "net"
         is_in_doubt = is_net or (self.options.other_files and len(series) == 1)
         has_export = fed_in and not np.isnan(fed_in.kwh).all()
+        has_battery = "charge" in series or "discharge" in series
+        is_in_doubt = is_in_doubt or has_battery
         if generation and not has_export and np.nansum(generation.kwh) < 0 and not is_in_doubt:
             problem, advice = (
                 "is negative, so it is read as feed-in",
@@ -204,12 +210,18 @@ class Assembler:
             fed_in, generation = generation, None
         fed_in = fed_in and self._without_sign(fed_in)
         if plain and (drawn or load or ("net" in series and fed_in)):
-            if fed_in and (drawn or load):
-                problem = "is not read, because the import and the export are"
-                self.diagnostics.add_warning(plain.location(), problem)
-            else:
-                self._reject_direction(plain, "may be the import, the export or their balance")
+            self._leave_out(plain, is_needless=bool(fed_in and (drawn or load)))
             plain = None
+        if load and generation and has_battery:
+            load = self._generation.with_battery(
+                load, series.get("charge"), series.get("discharge")
+            )
+            if not (drawn or fed_in):
+                return {"net": self._generation.net_demand(load, generation)}
+        elif has_battery and not drawn:
+            return {}
+        if load and generation and drawn and not fed_in:
+            fed_in = self._generation.fed_in(load, generation, drawn)
         if generation and not fed_in:
             if drawn or not (load := load or plain):
                 problem = "is generation, of which only a part may have been fed in"
@@ -217,16 +229,22 @@ class Assembler:
                 return {"export": generation}
             return {"net": self._net_demand(load, generation)}
         if load and generation and fed_in and not drawn:
-            drawn = self._generation.drawn(load, generation, fed_in)
+            drawn = self._generation.drawn(load, generation, fed_in, has_battery=has_battery)
         elif plain and generation and not (is_net or self.options.direction == "import"):
             self.diagnostics.errors.append(
-                UnclearFlow(
-                    plain.location(),
+                plain.unclear(
                     "may be the import or the total consumption",
                     f"if it is the import, {advise_import(plain)}; if it is the total, "
                     "call it consumption; if it is the balance, remove the export",
+                    "import",
                 )
             )
+        return self._stated_flows(drawn, fed_in, load, plain)
+
+    def _stated_flows(
+        self, drawn: Series | None, fed_in: Series | None, load: Series | None, plain: Series | None
+    ) -> dict[str, Series]:
+        """Check the flows. Without an import, the consumption or a plain series stands for it."""
         if drawn is None and (drawn := load or plain):
             self._check_not_solar(drawn, is_alone=not fed_in)
         if drawn and not fed_in and (drawn is plain or (drawn.kwh < 0).any()):
@@ -236,6 +254,22 @@ class Assembler:
             self._check_import(drawn, is_net=False, is_stated=True)
         flows = {"import": drawn, "export": fed_in}
         return {role: own for role, own in flows.items() if own}
+
+    def _without_flows(self, series: Mapping[str, Series]) -> dict[str, Series]:
+        """Reject a meter with a battery whose balance is incomplete."""
+        battery = series.get("charge") or series["discharge"]
+        problem = "belongs to a battery, whose balance needs the consumption and the generation"
+        advice = "add those columns, or the import and the export"
+        self.diagnostics.errors.append(battery.unclear(problem, advice, "ignore"))
+        return {"net": battery}
+
+    def _leave_out(self, plain: Series, *, is_needless: bool) -> None:
+        if is_needless:
+            problem = "is not read, because the import and the export are"
+            self.diagnostics.add_warning(plain.location(), problem)
+        else:
+            problem = "may be the import, the export or their balance"
+            self._reject_direction(plain, problem)
 
     def _net_demand(self, demand: Series, generation: Series) -> Series:
         """Subtract a meter's generation, unless its other column is the net demand already."""
@@ -250,7 +284,8 @@ class Assembler:
             problem = f"is negative, so {column} may have been subtracted already"
             advice = f"if so, {_direction_setting(demand, 'net')}; otherwise correct it"
             place = demand.location(int(np.nanargmin(demand.kwh)))
-            self.diagnostics.add_error(place, problem, advice)
+            error = demand.unclear(problem, advice, "net", Unclear)
+            self.diagnostics.errors.append(replace(error, where=place))
         problem = f"minus {column} is read as the net demand"
         self.diagnostics.add_warning(demand.location(), problem)
         return self._generation.net_demand(demand, generation)
@@ -314,7 +349,8 @@ class Assembler:
             series, "net"
         )
         more = format_more_rows(int(is_odd.sum()) - 1)
-        self.diagnostics.add_error(series.location(int(is_odd.argmax())), problem + more, advice)
+        error = series.unclear(problem + more, advice, "net", Unclear)
+        self.diagnostics.errors.append(replace(error, where=series.location(int(is_odd.argmax()))))
 
     def _reject_direction(self, series: Series, problem: str) -> None:
         channel, setting = series.channel, _direction_setting(series, "export")
@@ -323,13 +359,16 @@ class Assembler:
             advice = f"add import or export to the header; or, {advice}"
         elif channel.label.role in ("", "generation"):
             advice = f"pass --direction; or, {advice}"
-        self.diagnostics.add_error(series.location(), problem, advice)
+        is_signed = (series.kwh < 0).any() and (series.kwh > 0).any()
+        role = "net" if is_signed and channel.label.role != "generation" else "export"
+        self.diagnostics.errors.append(series.unclear(problem, advice, role, Unclear))
 
     def _check_not_solar(self, series: Series, *, is_alone: bool) -> None:
         """Reject a series without a clear direction that looks like feed-in, and warn of others."""
         channel = series.channel
         if (
             channel.label.role == "net"
+            or channel.label.is_declared
             or self.options.direction
             or not is_alone
             or (series.kwh < 0).any()
@@ -374,7 +413,17 @@ class Assembler:
 
 
 def _direction_setting(series: Series, direction: str) -> str:
-    return advise(series.channel.file, f'columns = {{ "{series.channel.column}" = "{direction}" }}')
+    return advise(series.channel.file, f'columns = {{ "{series.channel.key}" = "{direction}" }}')
+
+
+def _describe_reading(by_role: Mapping[str, Sequence[Channel]]) -> dict[str, str]:
+    """Return the columns of each role and the meaning of the times, without dates and totals."""
+    described = {}
+    for role, channels in by_role.items():
+        keys = {_VARYING.sub("", c.key).strip() for c in channels}
+        described[role or "net"] = " + ".join(sorted(keys))
+    edges = {channel.edge for channels in by_role.values() for channel in channels}
+    return described | {"times": " and ".join(sorted(edges))}
 
 
 def find_main_meters(
@@ -410,7 +459,8 @@ def find_main_meters(
             diagnostics.add_warning(meter.location(), problem, advice)
         elif is_sum and len(candidates) > 3:
             problem = "is the sum of the other meters, as a main meter is"
-            diagnostics.add_error(meter.location(), problem, advice)
+            proposal = {"columns": {column: "ignore"}}
+            diagnostics.errors.append(Unclear(meter.location(), problem, advice, file, proposal))
         elif is_sum or is_named:
             problem = "may be a main meter, but is read as a member's"
             diagnostics.add_warning(meter.location(), problem, advice)

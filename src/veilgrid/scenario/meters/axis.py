@@ -4,6 +4,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
+from functools import cached_property
 from typing import Final, NoReturn
 
 import numpy as np
@@ -15,7 +16,7 @@ from veilgrid.grid.network import Floats, Integers
 from veilgrid.scenario.downloads import time_columns
 from veilgrid.scenario.meters.labels import METERING_POINT
 from veilgrid.scenario.meters.layouts import ZONE_OF_METERING_POINT
-from veilgrid.scenario.meters.model import MeterOptions
+from veilgrid.scenario.meters.model import MeterOptions, Unclear
 from veilgrid.scenario.meters.settings import FileSettings, advise
 from veilgrid.scenario.meters.shapes import Grid
 from veilgrid.scenario.meters.times import (
@@ -35,6 +36,7 @@ from veilgrid.scenario.meters.times import (
 from veilgrid.scenario.resample import NUMBERED_ROW_MINUTES
 from veilgrid.scenario.time_axis import DST_ZONES
 from veilgrid.tables.diagnostics import Diagnostics, format_more_rows, format_names, quote_text
+from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.reader import TOTALS_LABEL, parse_quantity
 
 ZONE_ADVICE: Final = "if the clocks change in it, name the time zone with --zone"
@@ -42,6 +44,16 @@ EMPTY_ROW_ADVICE: Final = "; a row with a time and empty cells is estimated"
 _ONE_ROW_ADVICE: Final = "give every interval exactly one row"
 _DEFAULT_STEP: Final = 15.0
 _RANGE: Final = re.compile(r"\d\d:\d\d(:\d\d)? ?(-|–|to|bis) ?\d.*\d:\d\d|:\d\d[-–]\d\d?:\d\d-")
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """What a question shows of a file: its header, and cells and the role of each series."""
+
+    header: Sequence[str]
+    is_table: bool = False
+    samples: dict[str, list[str]] = field(default_factory=dict)
+    roles: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass(kw_only=True)
@@ -58,6 +70,12 @@ class Context:
         Samples of the offsets from UTC that the files state, by instant.
     file_zones
         By file, the zone of its times; ``None`` if nothing relates them to UTC.
+    is_folder
+        True if the files are those of a folder, or several.
+    stated_zones
+        The local time zones that layouts and metering points imply.
+    headers
+        By file, its header, and a few cells of each series of numbers.
     is_zone_inferred
         True if a file's zone is only one that has the same clock changes.
     """
@@ -72,6 +90,14 @@ class Context:
     offsets: dict[float, float] = field(default_factory=dict)
     file_zones: dict[str, tzinfo | None] = field(default_factory=dict)
     is_zone_inferred: bool = False
+    is_folder: bool = False
+    stated_zones: set[tzinfo] = field(default_factory=set)
+    headers: dict[str, Survey] = field(default_factory=dict)
+
+    @cached_property
+    def known_names(self) -> dict[str, str]:
+        """The names that the user has listed, by their folded spelling."""
+        return {fold_name(name): name for name in self.options.names}
 
     @property
     def minutes_max(self) -> int:
@@ -98,12 +124,15 @@ class RowTimes:
         The columns that hold times.
     is_dated
         The rows that have a time and are not totals.
+    clock
+        The wall time of each row.
     """
 
     def __init__(
         self, grid: Grid, columns: Sequence[Sequence[str]], settings: FileSettings, context: Context
     ) -> None:
         self._grid, self._columns, self._context = grid, columns, context
+        self._settings = settings
         sample = [*grid.rows[:30], *grid.rows[30 :: len(grid.rows) // 30 + 1]]
         reserved = {
             position
@@ -134,6 +163,7 @@ class RowTimes:
         self._report_undated()
         self._drop_totals(found.redundant | {self._roles.get("end", self._position)})
         self._zone = self._find_zone(settings)
+        self.clock = self._walls if self._elapsed is None else self._walls + self._elapsed
         if self._elapsed is None:
             _check_step(grid.file, usual_step(self._walls[self.is_dated]), context)
 
@@ -170,13 +200,14 @@ class RowTimes:
 
     def _parse(self, position: int, near: float) -> tuple[Floats, Floats]:
         day_first, month_first, offsets = self._context.parser.parse(self._columns[position])
-        walls = choose_date_order(day_first, month_first, near)
+        stated = {"day first": day_first, "month first": month_first}.get(self._settings.dates)
+        walls = choose_date_order(day_first, month_first, near) if stated is None else stated
         if walls is None:
-            self._position, problem = (
-                position,
-                "; it is not clear whether the day or the month is first",
-            )
-            self._reject(0, problem, "write dates as 2026-06-01")
+            file, text = self._grid.file, quote_text(self._columns[position][0])
+            where = self._grid.location(position, self._grid.rows[0][0])
+            problem = f"is {text}; it is not clear whether the day or the month is first"
+            advice = "write dates as 2026-06-01, or " + advise(file, 'dates = "month first"')
+            raise InputError([Unclear(where, problem, advice, file, {"dates": "day first"})])
         return walls, offsets
 
     def _numbered_intervals(self, cells: Sequence[str] | None, start: float) -> Floats:
@@ -233,7 +264,7 @@ class RowTimes:
         """Leave out rows that state a day or more among much shorter ones."""
         for position in sorted(positions - {self._position}):
             cells = self._columns[position]
-            if self._has_date_column or not re.search(r"\d{4}.*:", cells[0]):
+            if self._has_date_column or not re.search(r"\d{4}.*\d[:.]\d", cells[0]):
                 continue
             ends = choose_date_order(*self._context.parser.parse(cells)[:2], np.nan)
             lengths = (self._walls if ends is None else ends) - self._walls
@@ -268,6 +299,7 @@ class RowTimes:
         texts = [*grid.header, *grid.rows[0][1], *(c for _, cells in grid.titles for c in cells)]
         point = METERING_POINT.search(" ".join(texts))
         implied = grid.layout.zone or ZONE_OF_METERING_POINT.get(point[0][:2] if point else "", "")
+        context.stated_zones.update(filter(None, [time_columns.parse_zone(implied)]))
         is_fixed = implied.startswith("UTC")  # A format's own clock is not the local one.
         zone = zone or (None if is_fixed else context.zone) or time_columns.parse_zone(implied)
         context.file_zones[grid.file] = zone
@@ -275,8 +307,7 @@ class RowTimes:
 
     def repeats(self, rows: Integers) -> bool:
         """Return whether times repeat throughout, rather than in one hour or by mistake."""
-        walls = self._walls[rows] + (0 if self._elapsed is None else self._elapsed[rows])
-        return len(np.unique(walls)) < 0.75 * len(rows)
+        return len(np.unique(self.clock[rows])) < 0.75 * len(rows)
 
     def axis(self, rows: Integers, is_blank: NDArray[np.bool_], *, is_strict: bool) -> Axis:
         """Sort the rows of one series. ``is_blank`` marks the table's rows without any energy.
@@ -293,7 +324,9 @@ class RowTimes:
         for index in np.flatnonzero(is_skipped & ~is_blank[rows])[:1]:
             advice = advise(self._grid.file, 'a fixed offset such as time_zone = "UTC+1"')
             problem = f"is a time that daylight saving skips in {self._zone}"
-            self._add_fault(rows[index], instants[index], problem, advice)
+            offset = self._zone.utcoffset(datetime(2026, 1, 1)) if self._zone else None  # noqa: DTZ001
+            proposal = {"time_zone": str(timezone(offset or timedelta()))}
+            self._add_fault(rows[index], instants[index], problem, advice, **proposal)
         order = np.lexsort((is_blank[rows], instants))
         order = order[~is_skipped[order]] if not is_skipped.all() else order
         rows, instants = rows[order], instants[order]
@@ -361,10 +394,14 @@ class RowTimes:
                 break
         return (best[1], best[2]) if best else (instants, is_skipped)
 
-    def _add_fault(self, row: int, instant: float, problem: str, advice: str = "") -> None:
+    def _add_fault(
+        self, row: int, instant: float, problem: str, advice: str = "", **proposal: str
+    ) -> None:
         advice = advice or _ONE_ROW_ADVICE + ("" if self._zone else f"; {ZONE_ADVICE}")
         where = self._grid.location(self._position, self._grid.rows[row][0])
-        self._context.faults.append(Fault(float(instant), where, problem, advice))
+        self._context.faults.append(
+            Fault(float(instant), where, problem, advice, file=self._grid.file, proposal=proposal)
+        )
 
     def uneven_rows(self, axis: Axis, index: int, shift: float) -> Fault:
         """Describe a row that is not followed by the next interval's; times are ``shift`` late."""
@@ -382,7 +419,10 @@ class RowTimes:
         )
         problem = f"is followed by a gap, missing: {absent}"
         advice += EMPTY_ROW_ADVICE * self._context.options.estimates_gaps
-        return Fault(begin, f"{self._grid.file} row {line}", problem, advice, end)
+        file = self._grid.file
+        return Fault(
+            begin, f"{file} row {line}", problem, advice, end, file, {"missing": "estimate"}
+        )
 
     def _single_step(self) -> float:
         text = self._columns[self._position][int(self.is_dated.argmax())]

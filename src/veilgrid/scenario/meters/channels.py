@@ -16,8 +16,8 @@ from veilgrid.scenario.downloads.uneven import durations
 from veilgrid.scenario.meters import registers
 from veilgrid.scenario.meters.axis import Context, RowTimes
 from veilgrid.scenario.meters.columns import Columns, RowGroup
-from veilgrid.scenario.meters.labels import Label, meter_unit
-from veilgrid.scenario.meters.model import Quality
+from veilgrid.scenario.meters.labels import Label, meter_unit, unit_of_cell
+from veilgrid.scenario.meters.model import Quality, Unclear
 from veilgrid.scenario.meters.settings import FileSettings, advise
 from veilgrid.scenario.meters.shapes import Grid
 from veilgrid.scenario.meters.times import DAY, Axis, Fault, is_midnight, wall_times
@@ -39,6 +39,12 @@ class Channel:
     ----------
     column
         The header in the file.
+    key
+        What the setting ``columns`` calls it: the header, or in long form the cell of its rows.
+    header_name
+        The name that the headers of an export may hold.
+    edge
+        ``start`` or ``end``: what the times of the file mark.
     label
         Its meaning, with the unit that was applied.
     begins, ends
@@ -55,6 +61,9 @@ class Channel:
 
     file: str
     column: str
+    key: str
+    header_name: str
+    edge: str
     label: Label
     settings: FileSettings
     begins: Floats = field(repr=False)
@@ -81,6 +90,7 @@ class _Candidate:
     axis: Axis
     values: Floats
     register: registers.RegisterKind | None
+    cell: str = ""
 
     @property
     def count(self) -> int:
@@ -207,19 +217,17 @@ class TableReader:
         unit = unit_symbol(numbers.unit) or meter_unit(settings.unit) or label.unit
         cells = None if unit else self._columns.units(position)
         if cells is None:
-            unit = unit or self._default_unit(
-                position, has_values=bool(np.nan_to_num(values).any())
-            )
+            unit = unit or self._default_unit(position, np.nan_to_num(values))
             return _in_kilo(values, unit), unit
         texts, scaled = np.array(cells), np.full(len(values), np.nan)
         stated = [text for text in dict.fromkeys(cells) if not NO_READING.fullmatch(text)]
-        units = {text: meter_unit(text) for text in stated}
+        units = {text: unit_of_cell(text) for text in stated}
         units |= dict.fromkeys({*cells} - {*stated}, units[stated[0]] if len(stated) == 1 else "")
         for text, symbol in units.items():
             scaled[texts == text] = _in_kilo(values[texts == text], symbol or "kWh")
         return scaled, [units[text] or f"?{text}" for text in cells]
 
-    def _default_unit(self, position: int, *, has_values: bool) -> str:
+    def _default_unit(self, position: int, values: Floats) -> str:
         """Return the unit of a column whose header, cells and rows state none."""
         grid, options, labels = self._grid, self._context.options, self._columns.labels
         unit = self._columns.title.unit or grid.layout.unit or self._file_unit
@@ -229,14 +237,18 @@ class TableReader:
             if unit and unit != size_unit and not (is_common and len(labels) > 1):
                 problem = f"may be in {size_unit}, or in {unit} with a size in its name"
                 advice = f"add [{size_unit}] or [{unit}] to the header"
-                raise InputError([Finding(grid.location(position), problem, advice)])
+                where = grid.location(position)
+                raise InputError([Unclear(where, problem, advice, grid.file, {"unit": unit})])
             return size_unit
         if not unit and options.default_unit:
             problem = f"states no unit and is read in {options.default_unit}"
             self._diagnostics.add_warning(grid.file, problem, UNIT_ADVICE)
-        elif not unit and has_values:
+        elif not unit and values.any():
             advice = f"{UNIT_ADVICE}, or pass --unit"
-            raise InputError([Finding(grid.file, "does not state its unit", advice)])
+            is_large = np.median(np.abs(values[values != 0])) > 20 and not _never_falls(values)
+            proposal = {"unit": "Wh" if is_large else "kWh"}
+            problem = "does not state its unit"
+            raise InputError([Unclear(grid.file, problem, advice, grid.file, proposal)])
         return unit or options.default_unit or "kWh"
 
     def _candidate(
@@ -252,7 +264,7 @@ class TableReader:
                 raise InputError([Finding(self._grid.location(position), problem)])
             units = stated[0]
         role = label.role
-        if role not in ("import", "export", "net"):
+        if role not in ("import", "export", "net") and not label.is_declared:
             is_stated = bool(title.text) or not (role or label.name)
             role = group.role or (title.role if is_stated else "") or role
         if group.name and label.name and len(self._columns.labels) > 1:
@@ -264,6 +276,7 @@ class TableReader:
             role=role,
             part=group.part or label.part,
             unit=units,
+            sign=label.sign * group.sign,
         )
         register = None
         if self._settings.cumulative is False or not units.endswith("h"):
@@ -271,7 +284,7 @@ class TableReader:
         elif len(known):
             register = _find_register(own[known], axis, known)
             label = replace(label, is_register=label.is_register or bool(self._settings.cumulative))
-        return _Candidate(position, label, axis, own, register)
+        return _Candidate(position, label, axis, own, register, group.cell)
 
     def _choose(self, candidates: list[_Candidate]) -> list[_Candidate]:
         """Choose among the columns that describe the same energy."""
@@ -297,6 +310,8 @@ class TableReader:
         if len(group) == 1 or self._grid.labels:
             return group
         options = group
+        if all(own.label.is_declared for own in group):
+            return group
         if not self._columns.is_table:
             filled = [own for own in group if own.count] or group[:1]
             options = [own for own in filled if np.nan_to_num(own.values).any()] or filled
@@ -322,7 +337,9 @@ class TableReader:
             problem = f"has several columns for the same energy: {headers}"
             advice = f"keep one of them, or {advise(self._grid.file, 'ignore = [...]')}"
             where = f"{self._grid.file} row {self._grid.header_line}"
-            raise InputError([Finding(where, problem, advice)])
+            others = [self._grid.header[own.position] for own in options[1:]]
+            proposal = {"columns": dict.fromkeys(others, "ignore")}
+            raise InputError([Unclear(where, problem, advice, self._grid.file, proposal)])
         return options
 
     def _count_up_together(self, chosen: list[_Candidate]) -> bool:
@@ -355,7 +372,10 @@ class TableReader:
                     f"cumulative = false there, or give them as power in a column {header} [kW]"
                 )
                 where = self._grid.location(own.position, int(self._lines[row]))
-                self._context.faults.append(Fault(np.nan, where, own.register.reason, advice))
+                proposal = {"cumulative": not has_intervals}
+                self._context.faults.append(
+                    Fault(np.nan, where, own.register.reason, advice, file=file, proposal=proposal)
+                )
 
     def _channel(
         self, own: _Candidate, rows: NDArray[np.int64], spans: tuple[Floats, Floats], kwh: Floats
@@ -364,11 +384,14 @@ class TableReader:
         return Channel(
             file=self._grid.file,
             column=self._grid.header[own.position],
+            key=own.cell or self._grid.header[own.position],
+            header_name=self._columns.header_name,
+            edge=own.axis.edge,
             label=own.label,
             settings=self._settings,
             begins=spans[0],
             ends=spans[1],
-            kwh=kwh,
+            kwh=kwh if own.label.sign > 0 else 0.0 - kwh,
             is_estimated=self._marks[own.position][0][rows],
             lines=self._lines[rows],
             step=own.axis.step,

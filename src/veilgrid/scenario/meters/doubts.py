@@ -11,16 +11,12 @@ from veilgrid.scenario.downloads.time_columns import split_words
 from veilgrid.scenario.meters.channels import Channel
 from veilgrid.scenario.meters.labels import is_plant, parse_label, role_of
 from veilgrid.scenario.meters.layouts import GENERIC
-from veilgrid.scenario.meters.model import Meter, MeterOptions, UnclearFlow
-from veilgrid.scenario.meters.naming import name_of_file, role_of_file, twins_of
+from veilgrid.scenario.meters.model import Meter, MeterOptions, Unclear, UnclearFlow
+from veilgrid.scenario.meters.naming import role_of_file, twins_of
 from veilgrid.scenario.meters.settings import FileSettings, advise
 from veilgrid.tables.diagnostics import Diagnostics, format_names
 from veilgrid.tables.encoding import fold_name
 
-_QUANTITY: Final = re.compile(
-    r"\b([ée]nerg(y|ie|ia|ía)|index|puissance|leistung|power|stroo?m|electricity|[km]?wh|"
-    r"volume|menge|arbeit)\b"
-)
 _PLANT_FILE: Final = re.compile(r"\b(pv|solar|[fp]h?otovolta)")
 _IN_OR_OUT: Final = re.compile(r"(?<![^\W_])(?:(in|ein)|out|aus|uit)(?![^\W_])", re.IGNORECASE)
 _ROUNDING_SHARE: Final = 0.02
@@ -30,7 +26,7 @@ _ROUNDING_SHARE: Final = 0.02
 def check_names(
     channels: Sequence[Channel], options: MeterOptions, diagnostics: Diagnostics
 ) -> list[Channel]:
-    """Take headers that describe one meter for no names, and reject those that may do so.
+    """Join the columns of a table that belong to one member, and reject those that may do so.
 
     A column without a direction is read as a member's consumption. That must not happen to the
     feed-in of a meter whose export uses words that the reader does not know.
@@ -50,16 +46,6 @@ def check_names(
             checked += own
         elif known & {*map(fold_name, names)}:
             checked += _join_in_and_out(own, known, diagnostics)
-        elif _describes_one_meter(file, by_file):
-            has_feed_in = any(c.label.role == "export" or (c.kwh < 0).any() for c in own)
-            unclear = [channel for channel in own if not (channel.label.role or has_feed_in)]
-            is_decided = has_feed_in and all(c.column in c.settings.columns for c in own)
-            if len(names) == 1 or is_decided:
-                checked += [replace(c, label=replace(c.label, name="")) for c in own]
-                continue
-            if unclear and not options.direction:
-                diagnostics.add_error(*_unknown_direction(unclear[-1], own))
-            checked += own
         else:
             open_files[file] = _join_in_and_out(own, known, diagnostics)
             checked += open_files[file]
@@ -120,7 +106,7 @@ def _join_in_and_out(
                 c.label.role == ("export" if sides[c.label.name][1] else "import") for c in own
             )
             fed_in = [c for c in unclear if sides[c.label.name][1] == is_reversed]
-            diagnostics.errors.append(UnclearFlow(*_unknown_direction(unclear[-1], own, fed_in)))
+            diagnostics.errors.append(_unknown_direction(unclear[-1], own, fed_in))
     return [
         replace(c, label=replace(c.label, name=names[id(c)])) if id(c) in names else c
         for c in columns
@@ -145,6 +131,8 @@ def _check_unnamed_plant(
                 f"may belong to one meter with {fed_in.column}, but names no meter",
                 "if so, add the meter's name and the direction to each of its headers, as in anna "
                 f"consumption, anna generation and anna export; if it is another plant, {setting}",
+                generation.file,
+                {"columns": {generation.key: "ignore"}},
             )
         )
 
@@ -192,6 +180,8 @@ def _reject_plant(
             f"{own[0].file} column {own[0].column}",
             f"may belong to one meter with {other.column}{elsewhere}",
             f"if so, {same}; if {apart}, {setting}",
+            own[0].file if is_alone else other.file,
+            {"columns": {c.key: "export" for c in own} if is_alone else {other.key: "ignore"}},
         )
     )
 
@@ -201,28 +191,6 @@ def _extends(name: str, owner: str) -> bool:
     words, own = split_words(name).split(), split_words(owner).split()
     is_longer = len(words) > len(own) and own in (words[: len(own)], words[-len(own) :])
     return is_longer and not re.search(r"\d", "".join({*words} - {*own}))
-
-
-def _describes_one_meter(file: str, by_file: Mapping[str, Sequence[Channel]]) -> bool:
-    """Return whether the headers of a file seem to name quantities rather than members."""
-    own, stem = by_file[file], name_of_file(file)
-    names = {channel.label.name for channel in own}
-    if len({channel.column for channel in own}) < len(own):  # Cells name the meters.
-        return False
-    owners = {channel.label.name for channel in own if channel.label.role}
-    if any(name.startswith(f"{owner} ") for name in names for owner in owners):
-        return False
-    if all(_QUANTITY.search(split_words(name)) and not re.search(r"\d", name) for name in names):
-        return bool(stem) or len(names) > 1
-    if not stem or len(by_file) == 1 or len(names) > 2 or fold_name(stem) in map(fold_name, names):
-        return False
-    return (len(names) == 2 and any(not c.label.role or c.settings.columns for c in own)) or any(
-        name_of_file(other) not in ("", stem)
-        and {channel.label.name for channel in theirs} == names
-        and min(theirs[0].ends[-1], own[0].ends[-1]) > max(theirs[0].begins[0], own[0].begins[0])
-        and not np.isin(own[0].kwh, theirs[0].kwh).all()
-        for other, theirs in by_file.items()
-    )
 
 
 def _with_owner(channel: Channel, siblings: Sequence[Channel], diagnostics: Diagnostics) -> Channel:
@@ -247,30 +215,32 @@ def _with_owner(channel: Channel, siblings: Sequence[Channel], diagnostics: Diag
                 diagnostics.add_warning(f"{channel.file} column {channel.column}", problem, advice)
             return replace(channel, label=replace(label, name=other.label.name))
         if not label.role and not (channel.kwh < 0).any():
-            diagnostics.errors.append(UnclearFlow(*_unknown_direction(channel, [other, channel])))
+            diagnostics.errors.append(_unknown_direction(channel, [other, channel]))
     return channel
 
 
 def _unknown_direction(
     channel: Channel, columns: Sequence[Channel], fed_in: Sequence[Channel] | None = None
-) -> tuple[str, str, str]:
-    """Return the place, the problem and the remedy of a column without a direction.
+) -> UnclearFlow:
+    """Return the error for a column without a direction.
 
     The remedy proposes the columns ``fed_in`` as the export; by default that is the column itself.
     """
     exports = {own.column for own in ([channel] if fed_in is None else fed_in)}
     headers = [own.column for own in columns]
-    entries = ", ".join(
-        f'"{own.column}" = "{"export" if own.column in exports else "import"}"'
+    roles = {
+        own.key: "export" if own.column in exports else "import"
         for own in columns
         if not own.label.role
-    )
+    }
+    entries = ", ".join(f'"{key}" = "{role}"' for key, role in roles.items())
     problem = f"has no known direction, and {format_names(headers)} may belong to one meter"
     advice = (
         f"{advise(channel.file, f'columns = {{ {entries} }}')}, with the right directions; if they "
         'are members of their own, write direction = "net" there'
     )
-    return f"{channel.file} column {channel.column}", problem, advice
+    where = f"{channel.file} column {channel.column}"
+    return UnclearFlow(where, problem, advice, channel.file, {"columns": roles})
 
 
 def check_balances(
@@ -300,6 +270,8 @@ def check_balances(
                     f"if it is its feed-in, call it {owner} export; if it is its balance, remove "
                     f"the other columns of {owner} and call it {owner}; if it is another meter, "
                     f"{setting}",
+                    channel.file,
+                    {"columns": {channel.key: "ignore"}},
                 )
             )
 
@@ -333,6 +305,8 @@ def check_repeats(
                         meter.location(),
                         f"has the values of the balance of {owner.name}, which would count twice",
                         f"remove it; if it is another meter, {setting}",
+                        file,
+                        {"columns": {column: "ignore"}},
                     )
                 )
 
@@ -360,7 +334,8 @@ def check_directions(
     for file in sorted(unclear):
         problem = "may be feed-in by its name, but has a column that states no direction"
         setting = advise(file, 'direction = "export"')
-        diagnostics.add_error(file, problem, f'if it is, {setting}; otherwise "net"')
+        advice = f'if it is, {setting}; otherwise "net"'
+        diagnostics.errors.append(Unclear(file, problem, advice, file, {"direction": "export"}))
     return checked
 
 

@@ -1,6 +1,7 @@
 """Find the meter files among the paths that a user gives."""
 
 import re
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from os import PathLike
 from pathlib import Path
@@ -30,6 +31,10 @@ class MeterFiles:
     ----------
     settings
         The files ``meters.toml`` in the given folders and beside the given files.
+    settings_path
+        Where further settings belong: beside the first of the files that are on a disk.
+    is_folder
+        True for the files of a folder, or for several files.
     """
 
     def __init__(
@@ -37,6 +42,7 @@ class MeterFiles:
     ) -> None:
         self._entries: dict[Path | InputFile, str] = {}
         self.settings: list[InputFile] = []
+        self.is_folder = False
         folders: dict[Path, None] = {}
         for source in [sources] if isinstance(sources, str | PathLike | InputFile) else sources:
             if isinstance(source, InputFile) and Path(source.name).name == SETTINGS_FILE:
@@ -45,14 +51,17 @@ class MeterFiles:
                 self._entries[source] = source.name
             elif (path := Path(source).absolute()).is_dir():
                 self._entries |= _files_in(path, diagnostics)
+                self.is_folder = True
                 folders[path] = None
             else:
                 if path.name != SETTINGS_FILE:
                     self._entries[path] = path.name
                 folders[path.parent] = None
-        names = list(self._entries.values())
+        self.is_folder |= len(self._entries) > 1
+        self.settings_path = next(iter(folders)) / SETTINGS_FILE if folders else None
+        names = Counter(self._entries.values())
         for entry, name in self._entries.items():
-            if isinstance(entry, Path) and names.count(name) > 1:
+            if isinstance(entry, Path) and names[name] > 1:
                 self._entries[entry] = f"{entry.parent.name}/{entry.name}"
         paths = [folder / SETTINGS_FILE for folder in folders]
         self.settings += [_load(path, SETTINGS_FILE) for path in paths if path.is_file()]

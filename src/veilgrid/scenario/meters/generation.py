@@ -8,6 +8,7 @@ from numpy.typing import NDArray
 
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
+from veilgrid.scenario.meters.meaning.values import Profile
 from veilgrid.scenario.meters.model import UnclearFlow
 from veilgrid.scenario.meters.resampling import Series
 from veilgrid.scenario.meters.settings import advise
@@ -16,6 +17,8 @@ from veilgrid.tables.diagnostics import Diagnostics, format_more_rows
 STANDBY_KWH: Final = 1.0
 _STANDBY_SHARE: Final = 0.05
 """A plant may draw ``STANDBY_KWH`` in a day, or this share of the generation of its best day."""
+_BALANCE_SHARE: Final = 0.1
+"""A balance with a battery may miss this share of the consumption, as its losses do."""
 
 
 @dataclass(frozen=True)
@@ -32,6 +35,26 @@ class GenerationRules:
     diagnostics: Diagnostics
     days: NDArray[np.int64]
 
+    def with_battery(self, load: Series, charge: Series | None, discharge: Series | None) -> Series:
+        """Return the consumption plus what a battery takes, minus what it gives."""
+        for series, direction in ((charge, -1), (discharge, 1)):
+            if series:  # A column of one direction may have either sign.
+                sign = -1 if (np.nan_to_num(series.kwh) <= 0).all() else 1
+                load = _difference(load, replace(series, kwh=direction * sign * series.kwh))
+        return load
+
+    def fed_in(self, load: Series, generation: Series, drawn: Series) -> Series:
+        """Return the export of a meter that has no series of its export."""
+        balance = _difference(drawn, self.net_demand(load, generation))
+        if -np.nansum(balance.kwh.clip(max=0)) > _BALANCE_SHARE * np.nansum(np.abs(load.kwh)):
+            self._reject_balance(load)
+        return replace(balance, kwh=balance.kwh.clip(min=0))
+
+    def _reject_balance(self, load: Series) -> None:
+        problem = "does not add up with the generation and the other columns of its meter"
+        advice = f"add the columns of any battery; if it is the import, {advise_import(load)}"
+        self.diagnostics.errors.append(load.unclear(problem, advice, "import"))
+
     def net_demand(self, load: Series, generation: Series) -> Series:
         """Return the consumption minus the generation."""
         generated = _positive(generation)
@@ -39,12 +62,15 @@ class GenerationRules:
         self._warn_of_gaps(generated, load)
         return _difference(load, generated)
 
-    def drawn(self, load: Series, generation: Series, fed_in: Series) -> Series:
+    def drawn(
+        self, load: Series, generation: Series, fed_in: Series, *, has_battery: bool
+    ) -> Series:
         """Return the import of a meter that has no series of its import."""
+        share = _BALANCE_SHARE if has_battery else 0.01
 
         def exceeds_load(kwh: Floats) -> bool:
             excess_kwh = np.nansum((kwh - fed_in.kwh - load.kwh).clip(min=0))
-            return bool(excess_kwh >= 0.01 * np.nansum(load.kwh))
+            return bool(excess_kwh >= share * np.nansum(np.abs(load.kwh)))
 
         generated = _positive(generation)
         # If more stays in the home than it consumes, that series is the import itself.
@@ -52,8 +78,11 @@ class GenerationRules:
         if not (is_import and exceeds_load(np.abs(generated.kwh))):
             self._check_sign(generated)
         if is_import:
+            if has_battery or not _profile(load).gives_way_to(_profile(fed_in)):
+                self._reject_balance(load)
             return load
-        self._check_export(generated, fed_in, load)
+        if not has_battery:
+            self._check_export(generated, fed_in, load)
         for series in (generated, fed_in):
             self._warn_of_gaps(series, load)
         balance = _difference(load, _difference(generated, fed_in))
@@ -109,8 +138,12 @@ class GenerationRules:
 
 def advise_import(series: Series) -> str:
     """Return the remedy that makes a series the import."""
-    setting = advise(series.channel.file, f'columns = {{ "{series.channel.column}" = "import" }}')
-    return f"in long form, write import as the direction of its rows, and otherwise {setting}"
+    return advise(series.channel.file, f'columns = {{ "{series.channel.key}" = "import" }}')
+
+
+def _profile(series: Series) -> Profile:
+    label = replace(series.channel.label, is_register=False)
+    return Profile(series.channel.column, label, np.zeros(0, np.int64), series.kwh.copy)
 
 
 def _positive(generation: Series) -> Series:

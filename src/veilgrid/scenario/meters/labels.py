@@ -1,16 +1,21 @@
 """What a header says about its column: the meter, the direction and the unit.
 
 The *role* of a column is one of the directions, or else ``consumption`` or ``generation``, which
-may have been measured behind the meter; ``ignore``; or empty if the header does not say. A *part*
-is a tariff register or a phase, which is added to the other parts.
+may have been measured behind the meter; ``charge`` or ``discharge`` of a battery; ``ignore``; or
+empty if the header does not say. A *part* is a tariff register or a phase, which is added to the
+other parts.
+
+This module is the table of words. A word only proposes a role, and :mod:`meaning` decides.
 """
 
 import re
+from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import Final
 
 from veilgrid.scenario.downloads.time_columns import split_words
 from veilgrid.scenario.meters.layouts import Layout
+from veilgrid.tables.encoding import normalise_text
 from veilgrid.tables.units import unit_of, unit_symbol
 
 _ROLE_WORDS: Final = {
@@ -43,7 +48,20 @@ _GENERAL: Final = re.compile(
     r"readings?|meter|net|first|mean|today|daily|einheitstarif|tari[ef]f?|sensor|demand|quantity|"
     r"[km]?wh?|énergie|puissance|heute|täglich|vandaag|jour"
 )
-_PLANT: Final = re.compile(r"pv|solar|photovoltai[ck]")
+_PLANT: Final = re.compile(r"pv\d*|solar|[fp]h?otovoltai[ck]|inv(erter)?\d*|wechselrichter")
+_BATTERY: Final = re.compile(r"batter\w*|akku|accu|powerwall|speicher")
+_BATTERY_SIDES: Final = {
+    "discharge": re.compile(r"discharg\w*|entlad\w*"),
+    "charge": re.compile(r"charg(ed?|ing)|(be)?lad(en|ung)|geladen"),
+}
+_QUANTITY: Final = re.compile(
+    r"[ée]nerg\w*|index|puissance|leistung|power|stroo?m|electricity|[km]?wh|volume|menge|arbeit|"
+    r"grid|netz|usage|interval"
+)
+_QUALIFIER: Final = re.compile(
+    r"out(side|door)|in(side|door)|au(ß|ss)en|ambient|air|spot|market|unit|average|avg|max|min|"
+    r"data|code|value|eur|ct|per|\d+"
+)
 _REGISTER: Final = re.compile(r"z(ä|ae)hlerstand|meterstand|cumulative|counter")
 _PART: Final = re.compile(
     r"[tl][1-4]|[hn]t|h[pc]|dal|piek|(off)?peak|off|day|night|dag|nacht|low|high|normaa?l|laag|"
@@ -73,6 +91,15 @@ _OTHER_COMMODITY: Final = re.compile(
 _EQUIPMENT: Final = re.compile(r"pv|solar|anlage|plant|batter|speicher|wallbox|charger|pump|wind")
 _BRACKET: Final = re.compile(r"\s*[\[(（]\s*(?:in )?([^\[\]()（）]*?)\s*[\])）]")
 _BARE_UNIT: Final = re.compile(r"(?:^|[\s_,./]+)(?:in[ _])?([kmg]?wh?)$", re.IGNORECASE)
+_OTHER_BARE_UNIT: Final = re.compile(r"(?i)(?<![^\W_])[km]?varh?$|(?-i:\bkVAh?$|\bR[-+−]$)")
+EXTENSIONS: Final = re.compile(r"(\.(csv|tsv|txt|xls[xm]?|ods|gz|json))+$", re.IGNORECASE)
+_DATE: Final = re.compile(
+    r"(?<!\d)(20\d\d(-\d-\d\d?|[-_ ]?q[1-4]|"
+    r"[-_.]?[01]\d([-_.]?[0-3]\d([-_. ]?\d\d([-_.]?\d\d){2})?)?)|[0-3]\d[-.][01]\d[-.]20\d\d)(?!\d)"
+    r"|( ?-? (kopie|copy|copie|kopia|copia))?( ?\(\d\))?$",
+    re.IGNORECASE,
+)
+_DOWNLOAD: Final = re.compile(r"download|data|daten|csv")
 _TOKEN: Final = re.compile(r"[^\W_]+")
 
 
@@ -92,6 +119,14 @@ class Label:
         The unit in a header such as ``Shop 5 kW``, which may also be the size of a plant.
     is_residual
         True for what remains after a grid operator has allocated a community's energy.
+    sign
+        -1 if the positive numbers of the column flow against its role.
+    is_declared
+        True if the user has stated the role.
+    is_constant
+        True if all rows have the same number, or none.
+    has_other_unit
+        True if the role is ``ignore`` because of a unit or a layout, and not because of a word.
     """
 
     text: str
@@ -104,6 +139,27 @@ class Label:
     size_unit: str = ""
     is_register: bool = False
     is_residual: bool = False
+    sign: int = 1
+    is_declared: bool = False
+    is_constant: bool = False
+    has_other_unit: bool = False
+
+    @property
+    def is_power(self) -> bool:
+        """Whether the header states a unit of power."""
+        return self.unit.endswith("W")
+
+    @property
+    def is_pure(self) -> bool:
+        """Whether the table of words has every word of the header, so that it is nobody's name."""
+        words = _OTHER_QUANTITY.sub(" ", split_words(self.text)).split()
+        is_known = (_is_known(word) or _QUALIFIER.fullmatch(word) for word in words)
+        return all(is_known) or bool(_DESCRIPTIVE.fullmatch(split_words(self.text)))
+
+    @property
+    def declaration(self) -> str:
+        """The role as the setting ``columns`` spells it."""
+        return "net export" if self.sign < 0 else self.role
 
 
 def meter_unit(text: str) -> str:
@@ -142,6 +198,64 @@ def is_plant(text: str) -> bool:
     return bool(words) and all(map(_PLANT.fullmatch, words))
 
 
+def names_plant(text: str) -> bool:
+    """Return whether a header has a word for photovoltaics or an inverter."""
+    return any(map(_PLANT.fullmatch, split_words(text).split()))
+
+
+def names_quantity(text: str) -> bool:
+    """Return whether a header has a word such as ``energy``, and no number as a meter may have."""
+    words = split_words(text).split()
+    has_word = any(_QUANTITY.fullmatch(word) or _BATTERY.fullmatch(word) for word in words)
+    return has_word and not any(map(str.isdigit, words))
+
+
+def has_known_word(text: str) -> bool:
+    """Return whether any word of a header is in the table."""
+    return any(map(_is_known, split_words(text).split()))
+
+
+def _is_known(word: str) -> bool:
+    forms = (_PLANT, _BATTERY, _PART, _OTHER_COMMODITY, *_BATTERY_SIDES.values())
+    return is_general(word) or any(form.fullmatch(word) for form in forms)
+
+
+def battery_role(text: str) -> str:
+    """Return ``charge``, ``discharge``, or ``battery`` if the direction is open; else empty."""
+    words = split_words(text).split()
+    if _OTHER_QUANTITY.search(" ".join(words)):
+        return ""
+    sides = [side for side, form in _BATTERY_SIDES.items() if any(map(form.fullmatch, words))]
+    if any(map(_BATTERY.fullmatch, words)):
+        return sides[0] if len(sides) == 1 else "battery"
+    return sides[0] if len(sides) == 1 and all(map(_is_known, words)) else ""
+
+
+def is_marked(text: str) -> bool:
+    """Return whether a header states its direction by a code, or as ``anna export`` does.
+
+    That is a word in lower case or in brackets at its end, where a name would have a capital.
+    """
+    if _OBIS.search(text) or re.search(r"(?<![^\W_])A[-−+](?![\w ])", text):
+        return True
+    tail = re.search(r"[(\[][^()]*[)\]]$|(?<![^\W_])[a-z][a-z _-]*([ _]\(?[TL]?\d\)?)?$", text)
+    return tail is not None and bool(role_of(tail[0])) and not has_role_inside(text)
+
+
+def has_role_inside(text: str) -> bool:
+    """Return whether unknown words stand on both sides of a direction: ``Huber Export GmbH``."""
+    for phrase, replacement in _PHRASES:
+        text = phrase.sub(replacement, text)
+    words = split_words(text).split()
+    unknown = [index for index, word in enumerate(words) if not (_is_known(word) or word.isdigit())]
+    return any(map(role_of, words[unknown[0] : unknown[-1]])) if unknown else False
+
+
+def unit_of_cell(cell: str) -> str:
+    """Return the unit that a cell is, or that it ends with, as ``Active Import (kW)`` does."""
+    return meter_unit(cell) or (split_unit(cell).unit if cell.endswith((")", "]")) else "")
+
+
 def split_unit(header: str) -> Label:
     """Separate a header from its unit. A unit of another quantity gives the role ``ignore``."""
     for match in reversed(list(_BRACKET.finditer(header))):
@@ -150,7 +264,9 @@ def split_unit(header: str) -> Label:
             return Label(text, unit=unit)
         is_other = unit_of(match[1]) and len(match[1]) > 1 and not match[1].endswith("p")
         if is_other or re.fullmatch(r"°.*|m[3³]|[%V€]|Hz", match[1]):
-            return Label(text, role="ignore")
+            return Label(text, role="ignore", has_other_unit=True)
+    if _OTHER_BARE_UNIT.search(header):
+        return Label(header, role="ignore", has_other_unit=True)
     if bare := _BARE_UNIT.search(header):
         text, unit = header[: bare.start()], meter_unit(bare[1])
         if not re.search(r"(?<![^\W_])\d+([.,]\d+)?$", text) or _OBIS.search(text):
@@ -166,7 +282,8 @@ def parse_label(header: str, layout: Layout) -> Label:
     label = split_unit(header)
     for pattern, role in layout.columns:
         if re.search(pattern, header, re.IGNORECASE):
-            return Label(header, role=role, unit=label.unit or unit_within(header), part=header)
+            unit = label.unit or unit_within(header)
+            return Label(header, role=role, unit=unit, part=header, has_other_unit=role == "ignore")
     text = label.text
     is_descriptive = not label.unit and _DESCRIPTIVE.fullmatch(split_words(header))
     if label.role or is_descriptive or _OTHER_QUANTITY.search(split_words(header)):
@@ -242,3 +359,45 @@ def part_of(cell: str) -> str:
     code = _OBIS.search(cell)
     is_total = code[2] == "0" if code else bool(re.search("total|gesamt", cell, re.IGNORECASE))
     return "" if is_total else cell
+
+
+def name_of_file(file: str, years: Collection[int] = ()) -> str:
+    """Return a file's name without dates, units and words for what any meter file holds.
+
+    If nothing remains, the name of its folder is tried. The result may be empty. A bare number
+    counts as a date only if it is one of the ``years``.
+    """
+    for year in years:
+        file = re.sub(rf"(?<=[^\W\d])[-_ ]{year}(?![-_.]?\d)", "", file)
+    for text in reversed(EXTENSIONS.sub("", normalise_text(file)).split("/")):
+        phrase = _PHRASES[0][0].search(text)  # "feed-in" is one word.
+        pieces = re.split(r"([\W_]+)", without_dates(_PHRASES[0][0].sub("feedin", text)))
+        for end in (-1, 0):
+            while pieces and _is_filler(pieces[end]):
+                if len(pieces) == 3 and end == 0 and len(pieces[2]) <= 3:
+                    break  # "meter 7" is a name.
+                if end and pieces[-2:] == [" ", "kW"] and pieces[-3].isdigit():
+                    break  # "Wallbox 11 kW" is one too.
+                pieces = pieces[:-2] if end else pieces[2:]
+        if pieces:
+            return "".join(pieces).replace("feedin", phrase[0] if phrase else "feedin")
+    return ""
+
+
+def without_dates(text: str) -> str:
+    """Return the name of a file without its dates and the marks of a copy."""
+    return re.sub(r"([ _.-])[ _.-]+", r"\1", _DATE.sub("", text)).strip(" _-.")
+
+
+def _is_filler(word: str) -> bool:
+    lower = word.casefold()
+    return word in ("", "w") or (
+        len(word) > 1
+        and (is_general(lower) or bool(_DOWNLOAD.fullmatch(lower)) or bool(meter_unit(word)))
+    )
+
+
+def with_any_date(file: str) -> str:
+    """Return the pattern for a file and those that differ from it only in their dates."""
+    stem = EXTENSIONS.sub("", file)
+    return _DATE.sub(lambda date: "*" * bool(date[1]) or date[0], stem) + file[len(stem) :]

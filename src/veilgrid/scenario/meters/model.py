@@ -29,7 +29,21 @@ class Quality(IntEnum):
     """There is no usable reading, and the energy is NaN."""
 
 
-class UnclearFlow(Finding):
+@dataclass(frozen=True)
+class Unclear(Finding):
+    """An error that a setting removes.
+
+    Attributes
+    ----------
+    proposal
+        The most likely keys for ``file`` in ``meters.toml``.
+    """
+
+    file: str = ""
+    proposal: Mapping[str, Any] = field(default_factory=dict, compare=False)
+
+
+class UnclearFlow(Unclear):
     """An error about columns that state a direction; read as plain loads, they would be wrong."""
 
 
@@ -41,6 +55,8 @@ class MeterOptions:
     ----------
     unit, zone, direction
         The unit, the local time zone and one of :data:`DIRECTIONS`, where a file does not say.
+    is_zone_assumed
+        True if ``zone`` is only a default, which gives way to files that contradict it.
     default_unit
         The unit that is assumed, with a warning, if there is no other.
     names
@@ -62,11 +78,14 @@ class MeterOptions:
     other_files
         The names in a folder whose files come and go, and are read one at a time. They can make
         ``export`` in a file's name a direction; otherwise that word is ambiguous.
+    tries_settings
+        False if the caller needs no tried setting with an error, which takes further readings.
     """
 
     unit: str = ""
     zone: str = ""
     direction: str = ""
+    is_zone_assumed: bool = False
     default_unit: str = ""
     names: Sequence[str] = ()
     required: Sequence[str] = ()
@@ -77,6 +96,7 @@ class MeterOptions:
     allows_mixed_registers: bool = False
     estimates_gaps: bool = True
     other_files: Sequence[str] = ()
+    tries_settings: bool = True
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -89,6 +109,8 @@ class Meter:
         The name of its column or file, or its metering point.
     aliases
         Its other names, such as the metering point if it is named after its file.
+    metering_points
+        The identifiers of its metering points that the files state.
     owner
         The name of the customer, if the file states one.
     is_named
@@ -105,6 +127,8 @@ class Meter:
         The files that hold its readings.
     reading
         How the numbers were read, such as ``kWh register``.
+    read_as
+        The columns of each role and the meaning of the times, which are the same in every month.
     locations, lines
         For messages: a file and column, and the row of each interval in it (0 without one).
     """
@@ -115,12 +139,14 @@ class Meter:
     quality: NDArray[np.uint8] = field(repr=False)
     directions: tuple[str, ...] = ("net",)
     aliases: tuple[str, ...] = ()
+    metering_points: tuple[str, ...] = ()
     owner: str = ""
     is_named: bool = True
     generation_kwh: Floats | None = field(default=None, repr=False)
     load_kwh: Floats | None = field(default=None, repr=False)
     files: tuple[str, ...] = ()
     reading: str = "kWh"
+    read_as: Mapping[str, str] = field(default_factory=dict)
     locations: tuple[str, str] = ("", "")
     lines: NDArray[np.int32] | None = field(default=None, repr=False)
 
@@ -192,6 +218,7 @@ class MeterData:
             "files": list(meter.files),
             "direction": " and ".join(meter.directions),
             "unit": meter.reading,
+            "read_as": dict(meter.read_as),
             "start": start,
             "end": end,
             "import_kwh": round(float(np.nansum(meter.import_kwh)), 6),

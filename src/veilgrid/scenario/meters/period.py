@@ -17,9 +17,16 @@ from veilgrid.scenario.meters.axis import (
     zone_of_offsets,
 )
 from veilgrid.scenario.meters.channels import Channel
-from veilgrid.scenario.meters.model import Meter, Quality
+from veilgrid.scenario.meters.model import Meter, Quality, Unclear
 from veilgrid.scenario.meters.settings import advise
-from veilgrid.scenario.meters.times import DAY, format_instant, is_midnight, moment_of, usual_step
+from veilgrid.scenario.meters.times import (
+    DAY,
+    format_instant,
+    is_midnight,
+    moment_of,
+    usual_step,
+    wall_time,
+)
 from veilgrid.tables.diagnostics import format_names
 
 _INTERVALS_MAX: Final = 600_000
@@ -51,6 +58,18 @@ def local_zone(context: Context, source: str) -> tzinfo:
         problem = "has times in UTC, so days and times of day are those of UTC"
         context.diagnostics.add_warning(source, problem, _ZONE_EXAMPLE)
     return local[0] if local else UTC
+
+
+def contradicts_zone(context: Context, channels: Sequence[Channel]) -> bool:
+    """Return whether offsets, layouts or metering points show another local time than the zone."""
+
+    def offset(instant: float, zone: tzinfo) -> float:
+        return wall_time(moment_of(instant, zone)) - instant
+
+    zone, first = context.zone or UTC, float(channels[0].begins[0])
+    if context.offsets:
+        return any(offset(instant, zone) != own for instant, own in context.offsets.items())
+    return any(offset(first, own) != offset(first, zone) for own in context.stated_zones)
 
 
 def check_steps(channels: Sequence[Channel], context: Context) -> None:
@@ -184,4 +203,5 @@ def check_gaps(meters: Sequence[Meter], horizon: Horizon, source: str) -> list[F
     first, last = (horizon.local_time(int(i)) for i in np.flatnonzero(is_absent)[[0, -1]])
     problem = f"has no readings for {days:.0f} days between {first:%Y-%m-%d} and {last:%Y-%m-%d}"
     setting = advise(meters[0].files[0], 'missing = "estimate" or missing = "zero"')
-    return [Finding(source, problem, f"choose another period with --from and --to, or {setting}")]
+    advice = f"choose another period with --from and --to, or {setting}"
+    return [Unclear(source, problem, advice, meters[0].files[0], {"missing": "estimate"})]

@@ -3,18 +3,20 @@
 import gc
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from datetime import date, tzinfo
+from functools import partial
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import numpy as np
 
-from veilgrid.errors import Finding, InputError
+from veilgrid.errors import InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.downloads.time_columns import parse_zone
 from veilgrid.scenario.meters import period
 from veilgrid.scenario.meters.assembly import Assembler, find_main_meters, warn_of_unusual_size
-from veilgrid.scenario.meters.axis import Context
+from veilgrid.scenario.meters.axis import Context, Survey
 from veilgrid.scenario.meters.channels import Channel, TableReader, unit_of_file
 from veilgrid.scenario.meters.doubts import (
     check_balances,
@@ -25,9 +27,10 @@ from veilgrid.scenario.meters.doubts import (
 )
 from veilgrid.scenario.meters.files import MeterFiles, MeterSource
 from veilgrid.scenario.meters.labels import meter_unit
-from veilgrid.scenario.meters.model import DIRECTIONS, MeterData, MeterOptions
+from veilgrid.scenario.meters.model import DIRECTIONS, MeterData, MeterOptions, Unclear
 from veilgrid.scenario.meters.naming import group_by_meter
-from veilgrid.scenario.meters.settings import FileSettings, read_sections, settings_of
+from veilgrid.scenario.meters.questions import Section, UnclearInput, questions_of, try_proposals
+from veilgrid.scenario.meters.settings import read_sections, settings_of
 from veilgrid.scenario.meters.shapes import read_grids
 from veilgrid.tables.diagnostics import Diagnostics, merge_repeated_findings
 
@@ -49,37 +52,89 @@ def read_meters(
     Raises
     ------
     InputError
-        If a file cannot be read or is ambiguous. The errors of all files are listed.
+        If a file cannot be read or is ambiguous. The errors of all files are listed. If settings
+        would decide, it is an ``UnclearInput``, which has the questions.
     """
+    read = partial(_read_with, sources, options, (first_day, last_day), horizon)
+    try:
+        return read(diagnostics, [])
+    except UnclearInput as error:
+        tried = options.tries_settings and try_proposals(
+            error.questions, partial(read, Diagnostics())
+        )
+        if not tried:
+            raise
+        raise UnclearInput([*error.findings, tried], error.questions, error.settings_path) from None
+
+
+def _read_with(
+    sources: "MeterSource | Sequence[MeterSource]",
+    options: MeterOptions,
+    days: tuple[date | None, date | None],
+    horizon: Horizon | None,
+    diagnostics: Diagnostics,
+    answers: Sequence[Section],
+) -> MeterData:
+    """Read the files with further settings, and turn what is unclear into questions."""
     own = Diagnostics()
     zone = _check_options(options, own) or (horizon.zone if horizon else None)
-    context = Context(
-        options=options, diagnostics=own, zone=zone, horizon=horizon, first_day=first_day
-    )
     files = MeterFiles(sources, own)
+    context = Context(
+        options=options,
+        diagnostics=own,
+        zone=zone,
+        horizon=horizon,
+        first_day=days[0],
+        is_folder=files.is_folder,
+    )
     sections = [section for file in files.settings for section in read_sections(file, own)]
     _raise_errors(own)
+    try:
+        channels = _read_files(files, [*sections, *answers], context)
+        if options.is_zone_assumed and period.contradicts_zone(context, channels):
+            options = replace(options, zone="", is_zone_assumed=False)
+            return _read_with(sources, options, days, horizon, diagnostics, answers)
+        data = _assemble(channels, days, context)
+    except UnclearInput:
+        raise
+    except InputError as error:
+        if questions := questions_of([*own.errors, *error.findings], context.headers):
+            raise UnclearInput(error.findings, questions, files.settings_path) from None
+        raise
+    diagnostics.warnings += merge_repeated_findings(own.warnings)
+    return data
+
+
+def _read_files(files: MeterFiles, sections: Sequence[Section], context: Context) -> list[Channel]:
     channels: list[Channel] = []
     for file in files:
         try:
             with _paused_garbage_collector():
-                channels += _read_file(file, settings_of(sections, file.name), context)
+                channels += _read_file(file, sections, context)
         except InputError as error:
-            own.errors += error.findings
-    _raise_errors(own)
+            context.diagnostics.errors += error.findings
+    _raise_errors(context.diagnostics)
+    return channels
+
+
+def _assemble(
+    channels: list[Channel], days: tuple[date | None, date | None], context: Context
+) -> MeterData:
+    """Put the channels of all files on one time axis, as meters."""
+    options, own, horizon = context.options, context.diagnostics, context.horizon
     names = list(dict.fromkeys(channel.file for channel in channels))
     source = names[0] if len(names) == 1 else f"the {len(names)} meter files"
     period.check_steps(channels, context)
-    channels = check_names(channels, options, own)
+    channels[:] = check_names(channels, options, own)
     _raise_errors(own)
-    by_meter = group_by_meter(channels, options.other_files)
+    by_meter = group_by_meter(channels, context)
     if options.other_files:
         by_meter = check_directions(by_meter, options.other_files, own)
     check_balances(by_meter, options, own)
     _raise_errors(own)
     if horizon is None:
         zone = period.local_zone(context, source)
-        horizon = period.infer_horizon(by_meter, (first_day, last_day), zone, source, context)
+        horizon = period.infer_horizon(by_meter, days, zone, source, context)
     for name in [name for name in options.required if name not in by_meter]:
         own.add_error(source, f"has no column {name}", "add its net demand")
     _report_faults(context, horizon)
@@ -88,7 +143,7 @@ def read_meters(
             channels, horizon, source, estimates_gaps=options.estimates_gaps
         )
     _raise_errors(own)
-    del channels
+    channels.clear()  # Each is freed as soon as its meter is built.
     assembler = Assembler(horizon, options, own)
     settings = {name: group[0].settings for name, group in by_meter.items()}
     meters = {name: assembler.build(name, by_meter.pop(name)) for name in settings}
@@ -102,7 +157,6 @@ def read_meters(
     warn_of_copies(list(meters.values()), own)
     if context.horizon is None:  # A caller that knows the period also knows the sizes to expect.
         warn_of_unusual_size(list(meters.values()), source, horizon.hours, own)
-    diagnostics.warnings += merge_repeated_findings(own.warnings)
     is_zone_known = all(context.file_zones.values()) and not context.is_zone_inferred
     return MeterData(horizon=horizon, meters=meters, is_zone_known=is_zone_known, source=source)
 
@@ -119,16 +173,17 @@ def _paused_garbage_collector() -> Iterator[None]:
             gc.enable()
 
 
-def _read_file(file: InputFile, settings: FileSettings, context: Context) -> list[Channel]:
+def _read_file(file: InputFile, sections: Sequence[Section], context: Context) -> list[Channel]:
     unit, option = unit_of_file(file), meter_unit(context.options.unit)
     if unit and option and unit != option:
         problem = f"is {option}, but is not used because the name of {file.name} states {unit}"
         context.diagnostics.add_warning("--unit", problem, "rename the file if its name is wrong")
-    return [
-        channel
-        for grid in read_grids(file, context.diagnostics)
-        for channel in TableReader(grid, unit, settings, context).channels()
-    ]
+    channels = []
+    for grid in read_grids(file, context.diagnostics):
+        context.headers[file.name] = Survey(grid.header)
+        settings = settings_of(sections, file.name, grid.header)
+        channels += TableReader(grid, unit, settings, context).channels()
+    return channels
 
 
 def _check_options(options: MeterOptions, diagnostics: Diagnostics) -> tzinfo | None:
@@ -153,7 +208,7 @@ def _report_faults(context: Context, horizon: Horizon) -> None:
     """Turn the faults within the period into errors."""
     start = horizon.local_time(0).timestamp() / 60
     context.diagnostics.errors += [
-        Finding(fault.where, fault.problem, fault.advice)
+        Unclear(fault.where, fault.problem, fault.advice, fault.file, fault.proposal)
         for fault in context.faults
         if np.isnan(fault.instant)
         or (

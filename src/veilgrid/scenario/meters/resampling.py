@@ -10,7 +10,7 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.downloads.uneven import overlaps
 from veilgrid.scenario.meters.channels import Channel
-from veilgrid.scenario.meters.model import Quality
+from veilgrid.scenario.meters.model import Quality, Unclear, UnclearFlow
 from veilgrid.scenario.meters.settings import advise
 from veilgrid.scenario.meters.times import format_instant
 from veilgrid.tables.diagnostics import Diagnostics, format_more_rows
@@ -30,6 +30,13 @@ class Series:
         line = 0 if interval is None else int(self.lines[interval])
         row = f" row {line}," if line else ""
         return f"{self.channel.file}{row} column {self.channel.column}"
+
+    def unclear(
+        self, problem: str, advice: str, role: str, kind: type[Unclear] = UnclearFlow
+    ) -> Unclear:
+        """Return an error about the series that the proposed ``role`` would remove."""
+        proposal = {"columns": {self.channel.key: role}}
+        return kind(self.location(), problem, advice, self.channel.file, proposal)
 
     def filled_from(self, other: "Series") -> "Series":
         """Take the missing and the estimated intervals from a series that has better ones."""

@@ -1,7 +1,6 @@
 """``meters.toml``: the settings that decide what a meter file leaves unclear."""
 
 import glob
-import tomllib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from fnmatch import fnmatchcase
@@ -10,17 +9,41 @@ from typing import Any, Final
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.downloads.time_columns import parse_zone
 from veilgrid.scenario.meters.model import DIRECTIONS
+from veilgrid.scenario.settings import read_toml
 from veilgrid.tables.diagnostics import Diagnostics, suggest_name
-from veilgrid.tables.encoding import decode_text
 from veilgrid.tables.units import unit_of
 
 SETTINGS_FILE: Final = "meters.toml"
-_CHOICES: Final = {
+COLUMN_ROLES: Final = {
+    "import": "drawn from the grid",
+    "export": "fed into the grid",
+    "net": "drawn if positive, fed in if negative",
+    "net export": "fed in if positive, drawn if negative",
+    "consumption": "all that the home consumes, also from its own plant",
+    "generation": "all that its plant generates",
+    "charge": "into its battery",
+    "discharge": "out of its battery",
+    "ignore": "not read",
+}
+"""The values of the setting ``columns``, with their meanings."""
+CHOICES: Final = {
+    "dates": ("day first", "month first"),
     "direction": DIRECTIONS,
     "times": ("start", "end"),
     "missing": ("estimate", "zero"),
     "outliers": ("drop", "keep"),
 }
+KEY_QUESTIONS: Final = {
+    "table": "Do the columns belong to different members?",
+    "name": "Which member do the files belong to?",
+    "unit": "What is the unit of the numbers?",
+    "dates": "In which order are the dates?",
+    "direction": "Which direction do the numbers have?",
+    "time_zone": "In which time zone are the times?",
+    "cumulative": "Are the numbers the readings of a register, which counts up?",
+    "missing": "Are absent readings to be estimated, or are they zero?",
+}
+"""How a person is asked for each key but ``columns``."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -28,11 +51,14 @@ class FileSettings:
     """The settings of one file, as docs/meter-files.md lists them. Empty ones are detected."""
 
     file: str = ""
+    header: Sequence[str] = ()
     name: str = ""
+    table: bool | None = None
     unit: str = ""
     time_zone: str = ""
     direction: str = ""
     times: str = ""
+    dates: str = ""
     cumulative: bool | None = None
     missing: str = ""
     outliers: str = ""
@@ -55,11 +81,7 @@ def read_sections(file: InputFile, diagnostics: Diagnostics) -> list[dict[str, A
 
     The settings of a subfolder may name its files with or without that folder.
     """
-    try:
-        document = tomllib.loads(decode_text(file.name, file.data, diagnostics) or "")
-    except tomllib.TOMLDecodeError as error:
-        diagnostics.add_error(file.name, f"is not valid TOML: {error}")
-        return []
+    document = read_toml(file.name, file.data, diagnostics) or {}
     sections = document.pop("meter", [])
     if document or not isinstance(sections, list) or not all(type(s) is dict for s in sections):
         diagnostics.add_error(file.name, "has keys outside a section", "begin each with [[meter]]")
@@ -83,23 +105,34 @@ def read_sections(file: InputFile, diagnostics: Diagnostics) -> list[dict[str, A
     return sections
 
 
+def choices_of(key: str) -> Sequence[str]:
+    """Return the usual values of a key; empty if it takes any text."""
+    return ("kWh", "Wh", "MWh", "kW", "W", "MW") if key == "unit" else CHOICES.get(key, ())
+
+
+def is_valid(key: str, value: object) -> bool:
+    """Return whether a key may have a value."""
+    return not _expected(key, value)
+
+
 def _expected(key: str, value: object) -> str:
     """Return what a key needs; empty if the value is valid."""
-    if key == "cumulative":
+    if key in ("cumulative", "table"):
         return "" if isinstance(value, bool) else "true or false"
-    if key == "ignore":
-        is_valid = isinstance(value, list) and all(isinstance(entry, str) for entry in value)
-        return "" if is_valid else "a list of headers"
+    if key in ("ignore", "header"):
+        is_right = isinstance(value, list) and all(isinstance(entry, str) for entry in value)
+        return "" if is_right else "a list of headers"
     if key == "columns":
-        is_valid = isinstance(value, dict) and all(entry in DIRECTIONS for entry in value.values())
-        return "" if is_valid else 'a table such as { "HEADER" = "export" }'
+        is_right = isinstance(value, dict) and all(str(v) in COLUMN_ROLES for v in value.values())
+        roles = ", ".join(COLUMN_ROLES)
+        return "" if is_right else f'a table such as {{ "HEADER" = "export" }}, with {roles}'
     if not isinstance(value, str):
         return "a string in quotes"
     if key == "unit" and not is_meter_unit(value):
         return 'a unit of energy or power, such as "kWh"'
     if key == "time_zone" and parse_zone(value) is None:
         return 'a time zone such as "UTC+1" or "Europe/Vienna"'
-    return "" if value in _CHOICES.get(key, (value,)) else f"one of {', '.join(_CHOICES[key])}"
+    return "" if value in CHOICES.get(key, (value,)) else f"one of {', '.join(CHOICES[key])}"
 
 
 def applies_to(section: Mapping[str, Any], file: str) -> bool:
@@ -108,7 +141,19 @@ def applies_to(section: Mapping[str, Any], file: str) -> bool:
     return pattern == file or fnmatchcase(file, pattern)
 
 
-def settings_of(sections: Sequence[Mapping[str, Any]], file: str) -> FileSettings:
-    """Combine the sections that apply to a file; later ones take precedence."""
-    own = [section for section in sections if applies_to(section, file)]
-    return FileSettings(**{key: value for section in own for key, value in section.items()})
+def settings_of(
+    sections: Sequence[Mapping[str, Any]], file: str, header: Sequence[str] = ()
+) -> FileSettings:
+    """Combine the sections that apply to a table; later ones take precedence.
+
+    A section with the key ``header`` applies to every table that has those columns, and its
+    ``columns`` are added to the earlier ones.
+    """
+    keys: dict[str, Any] = {}
+    for section in sections:
+        if applies_to(section, file) and {*section.get("header", ())} <= {*header}:
+            earlier = keys.get("columns", {}) if "header" in section else {}
+            keys |= section
+            if "columns" in section:
+                keys["columns"] = earlier | section["columns"]
+    return FileSettings(**keys)

@@ -202,7 +202,29 @@ def _table(file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics) ->
         titles=[rows[i] for i in above if i != index and i < first],
         units=rows[first - 1][1] if has_units else (),
     )
-    return [_unfold_days(grid, diagnostics)]
+    return [_unfold_days(_stack_blocks(grid), diagnostics)]
+
+
+def _stack_blocks(grid: Grid) -> Grid:
+    """Make one table in long form of series that stand one below the other, each with a header."""
+    width = len(grid.header)
+    starts = {
+        index: cells[-1]
+        for index, (_, cells) in enumerate(grid.rows[:-1])
+        if cells[0][:1].isalpha() and len(cells) == width > 1 and all(cells)
+        if not any(is_time(cell) or not isnan(parse_quantity(cell)[0]) for cell in cells)
+        if is_time(grid.rows[index + 1][1][0])
+    }
+    values = [cell for cell in grid.rows[0][1] if not is_time(cell)] if grid.rows else []
+    if len(values) != 1 or {*starts.values()} <= {grid.header[-1]}:
+        return grid
+    rows, series = [], grid.header[-1]
+    for index, (line, cells) in enumerate(grid.rows):
+        if index in starts:
+            series = starts[index]
+        else:
+            rows.append((line, [*cells[:-1], series, cells[-1]] if len(cells) == width else cells))
+    return replace(grid, header=[*grid.header[:-1], "block", "value"], rows=rows, units=())
 
 
 def _unfold_days(grid: Grid, diagnostics: Diagnostics) -> Grid:

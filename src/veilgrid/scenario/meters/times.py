@@ -5,7 +5,7 @@ A *wall time* is what a local clock shows, in minutes since the clock showed 197
 
 import re
 from array import array
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, timedelta, tzinfo
 from typing import Final
@@ -26,7 +26,7 @@ _YEARS: Final = range(1970, 2200)
 class Fault:
     """An error that matters only if the time from ``instant`` to ``end`` is in the period.
 
-    If ``instant`` is NaN, it always matters.
+    If ``instant`` is NaN, it always matters. ``proposal`` is a setting for ``file`` that helps.
     """
 
     instant: float
@@ -34,6 +34,8 @@ class Fault:
     problem: str
     advice: str = ""
     end: float = -np.inf
+    file: str = ""
+    proposal: Mapping[str, object] = field(default_factory=dict)
 
 
 class TimeParser(dict[str, int]):

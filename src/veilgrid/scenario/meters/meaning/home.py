@@ -1,0 +1,237 @@
+"""Find the flows at the grid connection among the columns of one meter's export.
+
+A column is *open* if neither a declaration nor an unmistakable header gives its role. It gets one
+from its values, or is left out because the grid's columns are known, or else it is in doubt.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+import numpy as np
+
+from veilgrid.scenario.meters import labels
+from veilgrid.scenario.meters.labels import Label
+from veilgrid.scenario.meters.meaning.values import Profile, find_balances, find_grid_pairs
+
+_OPEN: Final = "open"
+_BATTERY: Final = ("battery", "charge", "discharge")
+_COLUMNS_MAX: Final = 40
+"""The values of a wider table are not compared."""
+
+
+class Home:
+    """The roles of one meter's columns.
+
+    Attributes
+    ----------
+    labels
+        The columns that are read, each with its role.
+    doubtful
+        The columns whose role the user has to state.
+    """
+
+    def __init__(self, columns: Sequence[Profile]) -> None:
+        self.labels: dict[Profile, Label] = {}
+        for column in columns:
+            role = _role_by_header(column)
+            if role != "ignore":
+                self.labels[column] = replace(column.label, name="", role=role)
+        self._prefer_declared()
+        if 1 < len(self.labels) <= _COLUMNS_MAX:
+            self._drop_repeats()
+            self._check_words()
+            self._balances = find_balances(list(self.labels))
+            self._find_grid_columns()
+            self._find_net_column()
+        if self._is_grid_known():
+            self._drop_home_columns()
+        else:
+            self._orient_battery()
+        parts = [column.label.part for column in self.labels]
+        is_one_series = len({column.label.name for column in self.labels}) == 1 and all(parts)
+        if len(self.labels) == 1 or is_one_series:
+            self._assign(self._having(_OPEN), "")
+        self.doubtful = self._having(_OPEN, "battery")
+        self.doubtful += [c for c in self.labels if self._is_unsupported_export(c)]
+
+    def guess(self) -> dict[Profile, str]:
+        """Return the most likely role of every column, as a proposal for the user."""
+        roles = {column: label.declaration for column, label in self.labels.items()}
+        unsettled = [c for c in self._having(_OPEN, "") if c.label.role != "export"]
+        for column in self._having("battery"):
+            roles[column] = "charge"
+        for column in sorted(unsettled, key=lambda c: (not c.follows_sun, np.abs(c.kwh).sum())):
+            taken = {*roles.values()}
+            has_import = bool({"import", "consumption"} & taken)
+            if "import" not in taken and any(map(column.gives_way_to, self._having("export"))):
+                roles[column] = "import"
+            elif column.is_signed and not has_import and "net" not in taken:
+                roles[column] = "net"
+            elif "export" not in taken and (column.may_feed_in or has_import):
+                roles[column] = "export"
+            else:
+                roles[column] = "ignore" if has_import or column.may_feed_in else "import"
+        return {column: "export" if role == _OPEN else role for column, role in roles.items()}
+
+    def _having(self, *roles: str) -> list[Profile]:
+        return [column for column, label in self.labels.items() if label.role in roles]
+
+    def _assign(self, columns: Sequence[Profile], role: str, sign: int = 1) -> None:
+        for column in columns:
+            self.labels[column] = replace(self.labels[column], role=role, sign=sign)
+
+    def _drop(self, columns: Sequence[Profile]) -> None:
+        for column in columns:
+            del self.labels[column]
+
+    def _prefer_declared(self) -> None:
+        """Leave out a column whose role the user has given to another one."""
+        declared = {label.role for label in self.labels.values() if label.is_declared}
+        self._drop(
+            [c for c in self._having(*declared) if not (c.label.is_declared or c.label.part)]
+        )
+
+    def _drop_repeats(self) -> None:
+        """Leave out columns with unknown words that are idle, or repeat another's energy."""
+        for column in sorted(self.labels, key=lambda c: not c.label.is_power):
+            role = self.labels[column].role
+            if not (_is_worded(column) or role in _BATTERY) or len(self.labels) == 1:
+                continue
+            twins = [
+                other
+                for other, label in self.labels.items()
+                if other is not column and role in (_OPEN, label.role) and column.repeats(other)
+                if column.label.part == other.label.part or other.label.is_declared
+            ]
+            if twins or (column.is_idle and role not in ("import", "export")):
+                self._drop([column])
+
+    def _check_words(self) -> None:
+        """Distrust a known word among unknown ones if another column claims the same role."""
+        for role in ("import", "export", "consumption", "generation"):
+            rivals = self._having(role)
+            parts = [column.label.part for column in rivals]
+            if len(rivals) > 1 and not (all(parts) and len({*parts}) == len(parts)):
+                self._assign([column for column in rivals if _is_worded(column)], _OPEN)
+
+    def _find_grid_columns(self) -> None:
+        """Recognise the import and the export by the way in which they alternate."""
+        drawing = self._having("import") or self._having(_OPEN, "", "consumption")
+        feeding = self._having("export") or self._having(_OPEN, "generation")
+        if len(self.labels) == 2 and self._having("export") and feeding[0].is_idle:
+            self._assign([c for c in self._having(_OPEN) if not c.may_feed_in], "import")
+        pairs = find_grid_pairs(drawing, feeding, self._balances)
+        # Beside a stated import, generation looks the same as an export.
+        pairs = [
+            (drawn, fed_in)
+            for drawn, fed_in in pairs
+            if self.labels[fed_in].role != "generation" or self._is_difference(drawn, fed_in)
+        ]
+        if len(pairs) != 1:
+            return
+        (pair,) = pairs
+        explained = {*pair}.union(*self._balances)
+        is_stated = all(self.labels[column].role != _OPEN for column in pair)
+        roles = {self.labels[column].role for column in pair} - {_OPEN}
+        is_alone = all(len(self._having(role)) == 1 for role in roles)
+        # Beside other flows of the home, only a balance tells the grid from a plant or a battery.
+        flows = {*self._having(_OPEN, "consumption", "generation", *_BATTERY)} - {*pair}
+        is_proved = not flows or any({*pair} <= signs.keys() for signs in self._balances)
+        if is_alone and (is_stated or (is_proved and {*self._having(_OPEN)} <= explained)):
+            self._assign(pair[:1], "import")
+            self._assign(pair[1:], "export")
+
+    def _is_difference(self, drawn: Profile, fed_in: Profile) -> bool:
+        """Return whether a signed column is the first minus the second, and so the net demand."""
+        return any(
+            {drawn, fed_in} < signs.keys() and len(signs) == 3 and any(c.is_signed for c in signs)
+            for signs in self._balances
+        )
+
+    def _find_net_column(self) -> None:
+        """Recognise the grid's column as the one that completes the balance of the home."""
+        loads, plants = self._having("consumption"), self._having("generation")
+        if self._having("import", "net") or len(loads) != 1 or len(plants) != 1:
+            return
+        for signs in sorted(self._balances, key=len, reverse=True):
+            unsettled = [column for column in self._having(_OPEN, "") if column in signs]
+            if len(unsettled) != 1 or not {*loads, *plants} <= signs.keys():
+                continue
+            sign = -signs[unsettled[0]] * signs[loads[0]] * (-1 if loads[0].is_negative else 1)
+            if any(column in signs for column in self._having("export")):
+                if sign > 0 and not unsettled[0].is_signed:
+                    self._assign(unsettled, "import")
+            else:
+                self._assign(unsettled, "net", sign)
+                self._drop([c for c in self.labels if c in signs and c is not unsettled[0]])
+            return
+
+    def _is_grid_known(self) -> bool:
+        return bool(self._having("net") or (self._having("import") and self._having("export")))
+
+    def _drop_home_columns(self) -> None:
+        """Leave out what happens behind the meter, unless the columns may be members."""
+        others = self._having(_OPEN)
+        nameless = [column for column in others if not labels.has_known_word(column.label.text)]
+        is_declared = all(self.labels[c].is_declared for c in self._having("import", "export"))
+        is_declared &= all(self.labels[c].is_declared for c in self._having("net"))
+        steady = [c for c in nameless if c.label.unit.endswith("h") or not c.label.unit]
+        steady = [c for c in steady if np.count_nonzero(c.kwh > 0) > 0.9 * len(c.kwh)]
+        has_home_words = bool(self._having("consumption", *_BATTERY))
+        if is_declared or has_home_words or len(steady) < 2:
+            self._drop(others)
+        self._drop(self._having(*_BATTERY))
+
+    def _orient_battery(self) -> None:
+        """Keep a battery's columns only for the balance, and find the direction of a signed one."""
+        loads, plants = self._having("consumption"), self._having("generation")
+        battery = self._having(*_BATTERY)
+        if not loads or (self._having("import") and not plants):
+            self._drop(battery)
+            return
+        if not plants:  # The consumption is not the import, which cannot be derived either.
+            self._assign([c for c in battery if not c.label.is_declared], "battery")
+            return
+        surplus = sum(np.abs(c.kwh) for c in plants) - sum(np.abs(c.kwh) for c in loads)
+        for column in self._having("battery"):
+            kwh = column.kwh if column.is_signed else np.abs(column.kwh)
+            agreement = (kwh * np.sign(surplus)).sum() / np.abs(kwh).sum()
+            if abs(agreement) > 0.9:
+                self._assign([column], "charge" if agreement > 0 else "discharge")
+        stored = sum(
+            (column.kwh.sum() if column.is_signed else np.abs(column.kwh).sum())
+            * (-1 if label.role == "discharge" else 1)
+            for column, label in self.labels.items()
+            if label.role in ("charge", "discharge")
+        )
+        # What goes into a battery comes out again; otherwise a column is missing or misread.
+        if abs(stored) > 0.6 * sum(np.abs(column.kwh).sum() for column in battery):
+            self._assign([c for c in battery if not c.label.is_declared], "battery")
+
+    def _is_unsupported_export(self, column: Profile) -> bool:
+        """Return whether only a word among unknown ones says that a steady flow is fed in."""
+        if self.labels[column].role != "export" or not _is_worded(column) or column.may_feed_in:
+            return False
+        if labels.is_marked(column.label.text) or column.label.identifier:
+            return False
+        return not any(other.gives_way_to(column) for other in self._having("import"))
+
+
+def _is_worded(column: Profile) -> bool:
+    """Return whether a header has unknown words and the user has not declared its role."""
+    label = column.label
+    return label.name not in ("", label.identifier) and not label.is_declared
+
+
+def _role_by_header(column: Profile) -> str:
+    label = column.label
+    if label.is_declared:
+        return label.role
+    if battery := labels.battery_role(label.text):
+        return battery if label.role != "ignore" or label.is_pure else "ignore"
+    if label.role:
+        return label.role
+    if labels.is_plant(label.text) or (labels.names_plant(label.text) and column.follows_sun):
+        return "generation"
+    return _OPEN if _is_worded(column) else ""

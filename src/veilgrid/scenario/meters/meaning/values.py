@@ -1,0 +1,137 @@
+"""What the numbers of a column say about it, whatever its header is."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from itertools import product
+from typing import Final
+
+import numpy as np
+
+from veilgrid.grid.network import Floats, Integers
+from veilgrid.scenario.meters.labels import Label
+
+BALANCE_COLUMNS_MAX: Final = 9
+"""Balances are searched among this many columns, with every choice of signs."""
+_NOISE_SHARE: Final = 0.02
+_BALANCE_ROWS_MIN: Final = 12
+_EXCLUSION_SHARE: Final = 0.2
+"""While a home feeds in most, its import is below this share of its mean; its load is not."""
+
+
+@dataclass(eq=False)
+class Profile:
+    """A series that may be energy: a column, or the rows that one cell names in long form.
+
+    Attributes
+    ----------
+    hours
+        The hour of the day of each row.
+    read
+        Returns the numbers, in kWh if the unit is known. Most tables never need them here.
+    """
+
+    header: str
+    label: Label
+    hours: Integers = field(repr=False)
+    read: Callable[[], Floats] = field(repr=False)
+
+    @cached_property
+    def kwh(self) -> Floats:
+        """The energy of each row, and 0 without a reading. A register gives its differences."""
+        values = self.read()
+        known = np.flatnonzero(~np.isnan(values))
+        changes = np.diff(values[known])
+        rises, falls = np.count_nonzero(changes > 0), np.count_nonzero(changes < 0)
+        is_steady = max(rises, falls) >= 10 and min(rises, falls) <= 0.12 * max(rises, falls)
+        is_stuck = len(known) > 1 and not changes.any() and abs(values[known[0]]) >= 10
+        if not (self.label.is_register or is_steady or is_stuck):
+            return np.nan_to_num(values)
+        kwh = np.zeros(len(values))
+        kwh[known[1:]] = (changes if rises >= falls else -changes).clip(min=0)
+        return kwh
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether it has no energy at all."""
+        return not self.kwh.any()
+
+    @property
+    def is_signed(self) -> bool:
+        """Whether energy flows in both directions, beyond a standby consumption."""
+        sums = self.kwh.clip(min=0).sum(), -self.kwh.clip(max=0).sum()
+        return bool(min(sums) > _NOISE_SHARE * max(sums))
+
+    @property
+    def is_negative(self) -> bool:
+        """Whether its energy has the sign of feed-in throughout."""
+        return bool(self.kwh.sum() < 0) and not self.is_signed
+
+    @cached_property
+    def follows_sun(self) -> bool:
+        """Whether it has next to no energy at night, and most around noon."""
+        size = np.abs(self.kwh)
+        is_night = (self.hours >= 22) | (self.hours < 3)
+        is_noon = (self.hours >= 9) & (self.hours < 17)
+        is_dark = is_night.any() and size[is_night].sum() < _NOISE_SHARE * size.sum()
+        return bool(is_dark and size[is_noon].sum() > 0.6 * size.sum())
+
+    @property
+    def may_feed_in(self) -> bool:
+        """Whether its numbers support a word for feed-in or generation."""
+        return self.is_idle or self.is_negative or self.follows_sun
+
+    def gives_way_to(self, fed_in: "Profile") -> bool:
+        """Return whether it vanishes while the other peaks, as an import does beside its export."""
+        if self.is_idle or fed_in.is_idle or self.is_signed or fed_in.is_signed:
+            return False
+        own, other = np.abs(self.kwh), np.abs(fed_in.kwh)
+        is_peak = other >= np.median(other[other > 0])
+        return bool(is_peak.sum() > 2 and own[is_peak].mean() < _EXCLUSION_SHARE * own.mean())
+
+    def repeats(self, other: "Profile") -> bool:
+        """Return whether it has the energy of the other, as a column of the average power does."""
+        if len(np.unique(self.kwh)) < _BALANCE_ROWS_MIN:
+            return False
+        return bool(np.abs(self.kwh - other.kwh).sum() < 2 * _NOISE_SHARE * np.abs(other.kwh).sum())
+
+
+def find_balances(profiles: Sequence[Profile]) -> list[dict[Profile, int]]:
+    """Return the sets of three or more series that add up to zero, each with its sign."""
+    active = [profile for profile in profiles if not profile.is_idle]
+    if not 3 <= len(active) <= BALANCE_COLUMNS_MAX:
+        return []
+    matrix = np.array([profile.kwh for profile in active])
+    if np.unique(matrix, axis=1).shape[1] < _BALANCE_ROWS_MIN:
+        return []
+    products = matrix @ matrix.T
+    signs = np.array(list(product((1, 0, -1), repeat=len(active))))
+    signs = signs[: len(signs) // 2]  # The other half has the opposite signs.
+    signs = signs[np.count_nonzero(signs, axis=1) >= 3]
+    residuals = np.sqrt(np.abs(((signs @ products) * signs).sum(axis=1)))
+    sizes = np.where(signs != 0, np.sqrt(np.diag(products)), np.nan)
+    limits = np.minimum(0.2 * np.nanmin(sizes, axis=1), 2 * _NOISE_SHARE * np.nanmax(sizes, axis=1))
+    return [
+        {profile: int(sign) for profile, sign in zip(active, row, strict=True) if sign}
+        for row in signs[residuals < limits]
+    ]
+
+
+def find_grid_pairs(
+    drawing: Sequence[Profile], feeding: Sequence[Profile], balances: Sequence[dict[Profile, int]]
+) -> list[tuple[Profile, Profile]]:
+    """Return the pairs that behave as the import and the export of one connection.
+
+    Generation also peaks while nothing is drawn, but stands on the import's side of a balance.
+    """
+    return [
+        (drawn, fed_in)
+        for drawn in drawing
+        for fed_in in feeding
+        if drawn is not fed_in and drawn.gives_way_to(fed_in)
+        if fed_in.label.role == "export" or fed_in.follows_sun
+        if not any(
+            signs.get(drawn, 0) * signs.get(fed_in, 0) * drawn.kwh.sum() * fed_in.kwh.sum() > 0
+            for signs in balances
+        )
+    ]

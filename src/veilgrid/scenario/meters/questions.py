@@ -1,0 +1,163 @@
+"""Turn what meter files leave unclear into questions, and their answers into settings."""
+
+import glob
+import json
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, Final
+
+from veilgrid.errors import Finding, InputError
+from veilgrid.scenario.meters.axis import Survey
+from veilgrid.scenario.meters.labels import with_any_date
+from veilgrid.scenario.meters.model import MeterData, Unclear
+from veilgrid.scenario.meters.settings import SETTINGS_FILE
+
+_ROUNDS_MAX: Final = 4
+"""An answer may bring up the next question, such as that of the unit after that of the dates."""
+_METERS_SHOWN_MAX: Final = 12
+
+Section = dict[str, Any]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Question:
+    """What is unclear about the files of one layout.
+
+    Attributes
+    ----------
+    scope
+        The keys ``file`` or ``header`` of a section that applies to those files.
+    proposal
+        The other keys, with the most likely answers.
+    samples
+        A few cells of each column that ``columns`` in the proposal names.
+    """
+
+    finding: Finding
+    files: tuple[str, ...]
+    scope: Mapping[str, Any]
+    proposal: Mapping[str, Any]
+    samples: Mapping[str, Sequence[str]]
+
+    def section(self, answers: Mapping[str, Any] | None = None) -> Section:
+        """Return the section of ``meters.toml`` for some answers, by default the proposed ones."""
+        return {**self.scope, **self.proposal, **(answers or {})}
+
+
+class UnclearInput(InputError):
+    """Meter files are ambiguous, and the answers to ``questions`` would decide.
+
+    Attributes
+    ----------
+    settings_path
+        The file that the answers belong into; ``None`` if the readings are not on a disk.
+    """
+
+    def __init__(
+        self, findings: Iterable[Finding], questions: Sequence[Question], settings_path: Path | None
+    ) -> None:
+        super().__init__(findings)
+        self.questions = tuple(questions)
+        self.settings_path = settings_path
+
+
+def questions_of(findings: Iterable[Finding], surveys: Mapping[str, Survey]) -> list[Question]:
+    """Return one question for each layout among the files that have unclear parts."""
+    by_file: dict[str, list[Unclear]] = {}
+    for finding in findings:
+        if isinstance(finding, Unclear) and finding.proposal:
+            by_file.setdefault(finding.file, []).append(finding)
+    by_scope: dict[str, list[Question]] = {}
+    for file, own in by_file.items():
+        question = _question(file, own, surveys.get(file, Survey(())))
+        by_scope.setdefault(json.dumps(question.scope), []).append(question)
+    return [
+        replace(group[0], files=tuple(question.files[0] for question in group))
+        for group in by_scope.values()
+    ]
+
+
+def _question(file: str, findings: Sequence[Unclear], survey: Survey) -> Question:
+    proposal: Section = {}
+    columns: dict[str, str] = {}
+    for finding in reversed(findings):
+        proposal |= finding.proposal
+        columns |= finding.proposal.get("columns", {})
+    header = [title for title in survey.header if title]
+    is_by_file = not header or bool({"name", "direction", "missing", "time_zone"} & proposal.keys())
+    if columns and survey.is_table:
+        # The members of a table change, so only those in question identify it.
+        header = [title for title in header if title in columns] or header
+        proposal = {"table": True} | proposal
+        columns = {
+            title: columns[title] for title in (*survey.samples, *columns) if title in columns
+        }
+    elif columns:
+        columns = {title: role or "import" for title, role in survey.roles.items()} | columns
+        proposal = {"table": False} | proposal
+        # The only series of one export may be an import, and that of the next a feed-in.
+        is_by_file |= len(survey.roles) < 2
+    if columns:
+        proposal["columns"] = columns
+    scope: Section = {"file": with_any_date(glob.escape(file))} if is_by_file else {}
+    if "file" in proposal:
+        scope = {"file": proposal.pop("file")}
+    elif header and (columns or not is_by_file):
+        scope["header"] = header
+    samples = {title: survey.samples.get(title, []) for title in columns}
+    return Question(
+        finding=findings[0], files=(file,), scope=scope, proposal=proposal, samples=samples
+    )
+
+
+def try_proposals(
+    questions: Sequence[Question], read: Callable[[list[Section]], MeterData]
+) -> Finding | None:
+    """Return the settings with which the files can be read, and the totals that they give."""
+    sections: list[Section] = []
+    for _ in range(_ROUNDS_MAX):
+        new = [question.section() for question in questions if question.section() not in sections]
+        if not new:
+            break
+        sections += new
+        try:
+            data = read(sections)
+        except UnclearInput as error:
+            questions = error.questions
+        except InputError:
+            break
+        else:
+            lines = data.describe()
+            if len(lines) > _METERS_SHOWN_MAX:
+                lines[_METERS_SHOWN_MAX:] = [f"and {len(lines) - _METERS_SHOWN_MAX} more meters"]
+            totals = "".join(f"# {_toml(line)[1:-1]}\n" for line in lines)
+            problem = (
+                "needs the answers. These are a guess with which the files can be read; add them "
+                f"if the totals are right:\n\n{format_sections(sections)}{totals}"
+            )
+            return Finding(SETTINGS_FILE, problem)
+    return None
+
+
+def format_sections(sections: Iterable[Mapping[str, Any]]) -> str:
+    """Return sections as the text of ``meters.toml``."""
+    return "\n".join(
+        "[[meter]]\n" + "".join(f"{key} = {_toml(value)}\n" for key, value in section.items())
+        for section in sections
+    )
+
+
+def _toml(value: object) -> str:
+    if isinstance(value, Mapping):
+        entries = (f"{_toml(key)} = {_toml(entry)}" for key, entry in value.items())
+        return f"{{ {', '.join(entries)} }}"
+    text = json.dumps(value, ensure_ascii=False)
+    return re.sub(r"[\x7f-\x9f]", lambda match: f"\\u{ord(match[0]):04x}", text)
+
+
+def save_answers(path: Path, sections: Iterable[Mapping[str, Any]]) -> None:
+    """Append sections to a file of settings, which keeps all that it holds."""
+    with path.open("a", encoding="utf-8") as stream:
+        stream.write("\n" * bool(stream.tell()) + format_sections(sections))

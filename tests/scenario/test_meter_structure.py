@@ -1,0 +1,330 @@
+"""Declarations and values decide what a column is; words in headers and names only break ties."""
+
+import random
+import re
+import tomllib
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from tests.scenario.test_meter_files import (
+    ANNA,
+    BEN,
+    CAFE,
+    DRAWN,
+    FED_IN,
+    HOURS,
+    SUN,
+    ZONE,
+    assert_energy,
+    community,
+    read,
+    table,
+)
+from veilgrid.errors import InputError
+from veilgrid.scenario.meters.model import MeterOptions
+from veilgrid.scenario.meters.questions import UnclearInput
+from veilgrid.scenario.meters.reader import read_meters
+from veilgrid.tables.diagnostics import Diagnostics
+
+
+def run_battery(surplus, capacity=6.0):
+    stored, flows = 0.0, []
+    for kwh in surplus:
+        flows.append(np.clip(kwh, -stored, capacity - stored))
+        stored += flows[-1]
+    return np.round(flows, 3)
+
+
+STORED = run_battery(SUN - ANNA, capacity=4.0)
+CHARGE, DISCHARGE = STORED.clip(min=0), (-STORED).clip(min=0)
+GRID = (ANNA - SUN + STORED).round(3)
+BOUGHT, SOLD = GRID.clip(min=0), (-GRID).clip(min=0)
+
+
+def frame(columns):
+    return pd.DataFrame(columns, HOURS).to_csv(index_label="time")
+
+
+@pytest.fixture
+def read_folder(tmp_path):
+    def read_folder(files, **options):
+        for name, text in files.items():
+            (tmp_path / name).parent.mkdir(exist_ok=True)
+            (tmp_path / name).write_text(text, encoding="utf-8")
+        options = MeterOptions(**{"unit": "kWh", "zone": ZONE} | options)
+        return read_meters(tmp_path, options, Diagnostics()).meters
+
+    return read_folder
+
+
+def tried_setting(error):
+    """Return the text that an error prints to be pasted into meters.toml."""
+    return re.search(r"(?s)^\[\[meter\]\].*", str(error), re.MULTILINE)[0]
+
+
+HOMES = {
+    "unknown words": ({"Xa": DRAWN, "Xb": FED_IN}, DRAWN, FED_IN),
+    "unknown words in a balance": (
+        {"Xa": SUN, "Xb": FED_IN, "Xc": ANNA, "Xd": DRAWN},
+        DRAWN,
+        FED_IN,
+    ),
+    "no feed-in yet": ({"Feed-in": 0 * SUN, "Xa": ANNA}, ANNA, 0),
+    "identifiers": ({"Xa": 643000000000000001, "Xb": 0, "Xc": ANNA, "Xd": 2026}, ANNA, 0),
+    "net beside both": (
+        {"usage": DRAWN, "generation": FED_IN, "net": DRAWN - FED_IN},
+        DRAWN,
+        FED_IN,
+    ),
+    "energy and power": (
+        {"Xa usage [kWh]": ANNA, "Xb usage [kW]": 1.01 * ANNA, "Inv1 [kWh]": SUN, "Inv1 [kW]": SUN},
+        DRAWN,
+        FED_IN,
+    ),
+    "no export": ({"consumption": ANNA, "production": SUN, "import": DRAWN}, DRAWN, FED_IN),
+    "battery": (
+        {"load": ANNA, "PV": SUN, "battery charge": CHARGE, "battery discharge": DISCHARGE},
+        BOUGHT,
+        SOLD,
+    ),
+    "battery and feed-in": (
+        {"load": ANNA, "PV": SUN, "export": SOLD, "to battery": CHARGE, "from battery": DISCHARGE},
+        BOUGHT,
+        SOLD,
+    ),
+    "signed battery": ({"load": ANNA, "PV": SUN, "battery": -STORED}, BOUGHT, SOLD),
+    "signed grid": ({"load": ANNA, "PV": SUN, "battery": STORED, "grid": GRID}, BOUGHT, SOLD),
+    "grid with feed-in positive": (
+        {"load": ANNA, "PV": SUN, "Akku": STORED, "Xa": -GRID},
+        BOUGHT,
+        SOLD,
+    ),
+    "grid columns decide": (
+        {"Xa": ANNA, "Xb": STORED, "import": BOUGHT, "export": SOLD},
+        BOUGHT,
+        SOLD,
+    ),
+}
+
+
+@pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize("kind", HOMES)
+def test_a_file_is_one_member_whose_values_show_the_grids_columns(read_folder, kind, order):
+    columns, drawn, fed_in = HOMES[kind]
+    meters = read_folder({"anna.csv": frame(dict(list(columns.items())[::order]))})
+    assert list(meters) == ["anna"]
+    assert_energy(meters["anna"], drawn, fed_in)
+
+
+UNCLEAR_HOMES = {
+    "unknown battery": {"load": ANNA, "PV": SUN, "Xa": CHARGE, "Xb": DISCHARGE},
+    "hidden battery": {"load": ANNA, "PV": SUN, "export": SOLD},
+    "half a battery": {"load": ANNA, "PV": SUN, "battery charge": CHARGE},
+    "two pairs": {
+        "Xa": BOUGHT,
+        "Xb": SOLD,
+        "Xc": CHARGE,
+        "Xd": DISCHARGE,
+        "Xe": ANNA,
+        "load": ANNA,
+    },
+    "steady flows": {"Xa": ANNA, "Xb": CAFE},
+    "plant or feed-in": {"consumption": ANNA, "Xa": SUN},
+}
+
+
+@pytest.mark.parametrize("kind", UNCLEAR_HOMES)
+def test_a_home_whose_values_do_not_decide_gets_a_question(read_folder, kind):
+    with pytest.raises(UnclearInput):
+        read_folder({"anna.csv": frame(UNCLEAR_HOMES[kind])})
+
+
+def test_declared_roles_make_a_balance_and_win_over_words(read_folder):
+    files = {"anna.csv": frame({"import": ANNA, "export": SUN, "Xa": CHARGE, "Xb": DISCHARGE})}
+    roles = 'import = "consumption", export = "generation", Xa = "charge", Xb = "discharge"'
+    meters = read_folder(files | {"meters.toml": f"[[meter]]\ncolumns = {{ {roles} }}"})
+    assert_energy(meters["anna"], BOUGHT, SOLD)
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "header"),
+    [
+        ("anna_consumption.csv", "anna_feed-in.csv", "export"),
+        ("anna_import.csv", "anna_export.csv", "consumption"),
+        ("anna_usage_week.csv", "anna_feed-in_week.csv", "value"),
+        ("anna_osto.csv", "anna_myynti.csv", "export"),
+        ("anna/usage_week.csv", "anna/fed-in_week.csv", "export"),
+        ("anna/one.csv", "anna/other.csv", "export"),
+    ],
+)
+def test_two_downloads_of_one_member_are_one_meter(read_folder, first, second, header):
+    files = {first: table(consumption=DRAWN), second: frame({header: FED_IN})}
+    meters = read_folder(files | {"cafe.csv": table(consumption=CAFE)})
+    assert sorted(meters) == ["anna", "cafe"]
+    assert_energy(meters["anna"], DRAWN, FED_IN)
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"house/anna.csv": table(usage=ANNA), "house/ben.csv": table(usage=BEN)},
+        {
+            f"{month}/{name}.csv": table(HOURS[rows], usage=kwh[rows])
+            for month, rows in (("early", slice(72)), ("late", slice(72, None)))
+            for name, kwh in (("anna", ANNA), ("ben", BEN))
+        },
+        {"house.csv": table(anna=ANNA, ben=BEN, cafe=CAFE)},
+        {
+            "early.csv": table(HOURS[:72], anna=ANNA[:72]),
+            "late.csv": table(HOURS[72:], anna=ANNA[72:]),
+            "ben.csv": table(usage=BEN),
+        },
+    ],
+)
+def test_a_layout_can_show_that_a_file_or_subfolder_is_no_member(read_folder, files):
+    meters = read_folder(files)
+    assert_energy(meters["anna"], ANNA)
+    assert_energy(meters["ben"], BEN)
+
+
+def test_cells_with_unknown_words_are_quantities_of_one_meter(read_folder):
+    rows = pd.DataFrame({"Xa (kWh)": DRAWN, "Xb (kWh)": FED_IN}, HOURS).stack()
+    text = rows.rename_axis(["time", "Xc"]).rename("Xd").to_csv()
+    assert_energy(read_folder({"anna.csv": text}, unit="")["anna"], DRAWN, FED_IN)
+
+
+@pytest.mark.parametrize(
+    "name", ["Huber Export GmbH", "Quality Inn", "Sarah Price", "Film Production"]
+)
+def test_a_keyword_in_a_name_gets_a_question_unless_the_name_is_listed(name):
+    text = community().replace("anna", name, 1)
+    with pytest.raises(UnclearInput, match=name) as caught:
+        read(text)
+    answered = read({"readings_kwh.csv": text, "meters.toml": tried_setting(caught.value)})
+    for data in (answered, read(text, names=[name])):
+        assert list(data.meters) == [name, "ben", "cafe", "school"]
+        assert_energy(data.meters[name], ANNA)
+
+
+def test_one_tried_setting_serves_all_files_of_a_layout(read_folder):
+    files = {"mill.csv": frame({"Xa": ANNA, "Xb": CAFE})}
+    files["weir.csv"] = frame({"Xa": CAFE, "Xb": BEN})
+    with pytest.raises(UnclearInput) as caught:
+        read_folder(files)
+    setting = tried_setting(caught.value)
+    assert len(tomllib.loads(setting)["meter"]) == len(caught.value.questions) == 1
+    meters = read_folder({"meters.toml": setting, "new.csv": frame({"Xb": BEN, "Xa": ANNA})})
+    assert list(meters) == ["mill", "new", "weir"]
+    for meter in (meters["mill"], meters["weir"]):
+        totals = f"{meter.import_kwh.sum():.1f} kWh drawn, {meter.export_kwh.sum():.1f} kWh fed in"
+        assert re.search(f"# {meter.name}: .*{totals}", setting)
+
+
+def test_a_tried_setting_also_answers_the_questions_that_follow(read_folder):
+    rows = (f"01/02/2026 {hour:02}:00,{100 + hour % 5},{200 + hour % 7}\n" for hour in range(24))
+    files = {"mill.csv": "time,Xa,Xb\n" + "".join(rows)}
+    with pytest.raises(UnclearInput, match="whether the day or the month is first") as caught:
+        read_folder(files, unit="")
+    mill = read_folder({"meters.toml": tried_setting(caught.value)}, unit="")["mill"]
+    assert (mill.directions, mill.reading) == (("import", "export"), "Wh")
+
+
+def test_the_description_of_a_reading_changes_with_the_roles_and_not_with_the_month(read_folder):
+    def describe(rows, drawn, fed_in):
+        text = table(HOURS[rows], **{drawn: DRAWN[rows], fed_in: FED_IN[rows]})
+        return read_folder({"anna.csv": text})["anna"].read_as
+
+    first = describe(slice(72), "Xa", "Xb")
+    assert first == {"import": "Xa", "export": "Xb", "times": "start"}
+    assert describe(slice(72, None), "Xa", "Xb") == first
+    assert describe(slice(72, None), "Xb", "Xa") != first
+
+
+@pytest.mark.parametrize(("zone", "expected"), [("Europe/London", "+01:00"), (ZONE, "+02:00")])
+def test_offsets_overrule_a_zone_that_is_only_assumed(zone, expected):
+    text = table(HOURS.tz_localize(None).tz_localize(zone), usage=ANNA)
+    data = read(text, "anna_kwh.csv", zone="Europe/Berlin", is_zone_assumed=True)
+    assert data.horizon.start == f"2026-06-01T00:00:00{expected}"
+
+
+KEYWORDS = (
+    *("Export", "Import", "Price", "Quality", "Status", "Solar", "Battery", "Production", "Load"),
+    *("Total", "Gas", "Water", "Grid", "Energy", "Power", "Day", "Return", "Einspeisung", "Bezug"),
+    *("Verbrauch", "Notes", "Meter", "Net", "Surplus", "Cost", "Temp", "Charge", "Yield", "Unit"),
+)
+EXTRAS = {
+    "Mittauspiste": 643000000000000001,
+    "contract": 4711,
+    "Xnummer": 12345678,
+    "Jahr": 2026,
+    "note": "checked",
+    "Xtext": "ok",
+    "comment": "",
+}
+
+
+def disguised(energies, generator):
+    """Return the readings with other names, another order, and columns and rows without energy."""
+    forms = ("{0}", "{0} {1}", "{1} {0}", "{0} {1} GmbH", "{0} {1} & Co")
+    people = generator.sample(["Huber", "Meier", "Rossi", "Novak", "Silva"], len(energies))
+    names = [generator.choice(forms).format(name, generator.choice(KEYWORDS)) for name in people]
+    columns = dict(zip(names, energies, strict=True))
+    columns |= dict(generator.sample(sorted(EXTRAS.items()), generator.randrange(3)))
+    if generator.random() < 0.3:
+        columns[generator.choice(["Total", "Summe", "Xsum"])] = np.sum(energies, axis=0).round(3)
+    text = frame(dict(generator.sample(list(columns.items()), len(columns))))
+    title = generator.choice(["", "", "Readings of June\n", "# Export of the community\n"])
+    footer = generator.choice(["", "", "Total" + ",1" * len(columns) + "\n", "All data checked\n"])
+    return names, title + text + footer
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_names_order_identifiers_notes_and_totals_change_no_energy(seed, tmp_path):
+    """A bill depends on the files only through each member's import and export."""
+    generator, accepted = random.Random(seed), 0
+    energies = [ANNA, BEN, CAFE, -SUN, (BEN - SUN).round(3)]
+    for _ in range(25):
+        names, text = disguised(energies, generator)
+        (tmp_path / "june_kwh.csv").write_text(text, encoding="utf-8")
+        source = generator.choice([tmp_path, tmp_path / "june_kwh.csv"])
+        options = MeterOptions(names=generator.choice([(), names]), tries_settings=False)
+        try:
+            meters = read_meters(source, options, Diagnostics()).meters
+        except InputError:
+            continue
+        accepted += 1
+        assert len(meters) == len(names), text[:400]
+        for name, kwh in zip(names, energies, strict=True):
+            (meter,) = (own for own in meters.values() if name in (own.name, *own.aliases))
+            assert_energy(meter, kwh.clip(min=0), (-kwh).clip(min=0))
+    assert accepted >= 5
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_homes_export_in_any_order_and_with_any_name_gives_its_energy_or_a_question(
+    seed, tmp_path
+):
+    generator, accepted = random.Random(seed), 0
+    for round_ in range(25):
+        columns, drawn, fed_in = HOMES[generator.choice(sorted(HOMES))]
+        columns = columns | dict(generator.sample(sorted(EXTRAS.items()), generator.randrange(3)))
+        headers = generator.sample(list(columns), len(columns))
+        hidden = generator.choice([None, *headers])  # A word of another language.
+        unit = " [kW]" if "[kW]" in str(hidden) else ""
+        text = frame({f"Xz{unit}" if h == hidden else h: columns[h] for h in headers})
+        folder = tmp_path / str(round_)
+        folder.mkdir()
+        name = generator.choice(["Huber", f"Huber {generator.choice(KEYWORDS)} GmbH"])
+        (folder / f"{name}.csv").write_text(text, encoding="utf-8")
+        try:
+            options = MeterOptions(unit="kWh", tries_settings=False)
+            meters = read_meters(folder, options, Diagnostics()).meters
+        except InputError:
+            continue
+        accepted += 1
+        assert list(meters) == [name], text[:400]
+        np.testing.assert_allclose(meters[name].import_kwh, drawn, atol=1e-9, err_msg=text[:400])
+        np.testing.assert_allclose(meters[name].export_kwh, fed_in, atol=1e-9, err_msg=text[:400])
+    assert accepted >= 12
