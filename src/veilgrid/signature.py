@@ -116,6 +116,18 @@ def derive_decryption_key(signer: Signer) -> Secret[bytes]:
     return Secret(bytes(key.to_curve25519_private_key()))
 
 
+@lru_cache(maxsize=_CACHE_SIZE)
+def is_usable_key(verify_key: bytes) -> bool:
+    """Return whether `derive_encryption_key` accepts a key, as it does any that a `Signer` has."""
+    from nacl.exceptions import CryptoError
+
+    try:
+        derive_encryption_key(verify_key)
+    except (CryptoError, ValueError):
+        return False
+    return True
+
+
 def derive_encryption_key(verify_key: bytes) -> bytes:
     """Return the public encryption key that is derived from a public signing key."""
     from nacl.signing import VerifyKey

@@ -74,7 +74,7 @@ def test_the_printed_commands_make_members_who_are_in_the_next_plan(
     commands = [shlex.split(line.removesuffix(" --up"))[1:] for line in lines]
     for command in [*commands, commands[0]]:  # A repeated command changes nothing.
         output = veilgrid(*command, "--mqtt", "127.0.0.1")
-        assert "you trust each of coop, dso, fourth, third not to invent members" in output
+        assert "you trust each of dso not to invent members" in output
         assert "not confirmed" not in output
         # The keys of the parties are public, so only this ID tells a made-up log from theirs.
         assert f"ID is {community.call('key', 'show', 'coop')['community_id']}." in output

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from veilgrid.deploy.deployment_file import DeploymentFile
 from veilgrid.deploy.log.application import apply
 from veilgrid.deploy.log.records import (
+    RULES_VERSION,
     Charter,
     Entry,
     Found,
@@ -27,6 +28,7 @@ class LocalLog:
         deployment: DeploymentFile,
         clock: Callable[[], float],
         files: dict[str, bytes] | None = None,
+        rules_version: int = RULES_VERSION,
     ) -> None:
         self.clock, entries = clock, deployment.process
         founders = [
@@ -34,7 +36,8 @@ class LocalLog:
         ]
         self.state = LogState(tuple(founders))
         sites = [entry for entry in entries if entry.role == "site"]
-        charter = Charter.of(deployment, tuple(bus for p in sites for bus in p.buses), files or {})
+        buses = tuple(bus for p in sites for bus in p.buses)
+        charter = Charter.of(deployment, buses, files or {}, rules_version)
         members = [
             Join(p.node, p.verify_key, p.buses) for p in sites if not is_run_by_operator(p.node)
         ]

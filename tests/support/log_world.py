@@ -12,7 +12,15 @@ from tests.support.sum_services import signer_of
 from veilgrid.deploy.log.host import LogHost
 from veilgrid.deploy.log.messages import LogMessage
 from veilgrid.deploy.log.outbox import answer, post
-from veilgrid.deploy.log.records import ChangeCharter, Charter, Found, Join, Propose, digest
+from veilgrid.deploy.log.records import (
+    RULES_VERSION,
+    ChangeCharter,
+    Charter,
+    Found,
+    Join,
+    Propose,
+    digest,
+)
 from veilgrid.deploy.service.community import common_services, open_context
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.process import WAKE, Context, ProcessMachine
@@ -69,7 +77,8 @@ def charter_change(state, *, without=(), adding=(), **rules) -> ChangeCharter:
     old = state.charters[-1].charter
     process = (*(p for p in old.deployment.process if p.node not in without), *adding)
     deployment = replace(old.deployment, process=process, **rules)
-    return ChangeCharter(Charter.of(deployment, old.buses, old.files), digest(old))
+    charter = Charter.of(deployment, old.buses, old.files, old.rules_version)
+    return ChangeCharter(charter, digest(old))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -133,11 +142,14 @@ class LogWorld:
         self.world = World(builds, seed, messages=LogMessage)
 
     @classmethod
-    def founded(cls, party_count=4, seed=1, spare=(), **rules) -> "LogWorld":
+    def founded(
+        cls, party_count=4, seed=1, spare=(), rules_version=RULES_VERSION, **rules
+    ) -> "LogWorld":
         deployment = street(party_count, **rules)
         community = cls([settings_of(p, deployment) for p in deployment.process], seed, spare=spare)
         community.run(5)
-        found = Found(Charter.of(deployment, BUSES, {}), (join("anna"), join("ben")))
+        charter = Charter.of(deployment, BUSES, {}, rules_version)
+        found = Found(charter, (join("anna"), join("ben")))
         for party in community.state().parties()[:3]:
             community.log(party).submit(Propose(found))
             community.run(3)

@@ -178,7 +178,8 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
         Whether the parties compare live offers with the grid operator's files each day. An operator
         that invents such files learns one bit a day about each member.
     join_approvals
-        The number of organisations that must confirm a new member.
+        The number of organisations that must confirm a new member. With 1, only the operator's
+        organisation admits and removes members.
     notice_days
         The time between the approval of new rules and their start.
     flexibility
@@ -372,7 +373,7 @@ def _check_services(deployment: DeploymentFile, parties: int, where: str) -> Ite
         if not lowest <= (value := getattr(deployment, key)) <= highest:
             yield Finding(f"{where}, key {key}", f"is {value:g}", f"give {lowest} to {highest}")
     if not 0 <= deployment.risk < 0.5:
-        advice = "0.01 stands for 1 % of the intervals, and 0 turns operating envelopes off"
+        advice = "0.01 stands for 1 % of the intervals, and 0 for the default of 0.05"
         yield Finding(f"{where}, key risk", f"is {deployment.risk:g}", advice)
     if not (deployment.vat_percent == 0 or 1 <= deployment.vat_percent <= 100):
         advice = "give a percentage from 1 to 100, or 0"
@@ -384,12 +385,10 @@ def _check_services(deployment: DeploymentFile, parties: int, where: str) -> Ite
 
 def _check_degree(deployment: DeploymentFile, parties: int, where: str) -> Iterator[Finding]:
     degree_max, advice = max(parties - 2, 0), "parties - 2, so that wrong shares are detected"
-    if deployment.scheme == COMMITTEE:
-        degree_max, advice = (parties - 1) // 2, "less than half of the parties"
     if deployment.degree is not None and not 1 <= deployment.degree <= degree_max:
         problem = f"is {deployment.degree} with {parties} parties"
         yield Finding(f"{where}, key degree", problem, f"1 … {advice}")
-    degree, lowest = deployment.degree or degree_max, deployment.degree_min
+    degree, lowest = deployment.degree or (parties - 1) // 2, deployment.degree_min
     if lowest is not None and (deployment.scheme != COMMITTEE or not 1 <= lowest <= degree):
         remedy = f"only a committee can lower its degree, to a value from 1 to {degree}"
         yield Finding(f"{where}, key degree_min", f"is {lowest}", remedy)

@@ -13,6 +13,7 @@ import msgspec
 from veilgrid.coordination.public.float_bytes import decode_doubles
 from veilgrid.coordination.public.serialise import unpack_public, unpack_site
 from veilgrid.machine import NodeId
+from veilgrid.sealed.group_rule import ANY_GROUP, GroupRule
 from veilgrid.sealed.iteration.program import Tolerances
 from veilgrid.sealed.keys import SiteKeys
 from veilgrid.sealed.messages import AdmmStates, DayConfig, Record
@@ -90,6 +91,7 @@ class PartyArguments(msgspec.Struct, frozen=True):
     public: bytes
     decryption_key: bytes = msgspec.field(name="box_key")
     timeout_ns: int = msgspec.field(default=20_000_000_000, name="patience_ns")
+    group_rule: GroupRule = ANY_GROUP
 
 
 class SiteArguments(msgspec.Struct, frozen=True):
@@ -114,6 +116,7 @@ class SiteArguments(msgspec.Struct, frozen=True):
     signing_seeds: dict[int, bytes]
     salt_keys: dict[int, bytes]
     start: AdmmStates | None = None
+    group_rule: GroupRule = ANY_GROUP
 
 
 class AgentArguments(msgspec.Struct, frozen=True):
@@ -147,7 +150,7 @@ def build_party(
     return party_class(day_config)(
         me,
         day_config,
-        TaskSchedule.of(public_day),
+        TaskSchedule.of(public_day, arguments.group_rule),
         public_day.shapes,
         Tolerances.of(public_day),
         decryption_key=Secret(arguments.decryption_key),
@@ -177,7 +180,7 @@ def build_sites(
     return SiteGroup(
         me,
         arguments.day_config.unpack(),
-        TaskSchedule.of(public_day),
+        TaskSchedule.of(public_day, arguments.group_rule),
         sites,
         {bus: decode_doubles(encoded) for bus, encoded in arguments.standalone_plans.items()},
         keys=keys,

@@ -23,6 +23,7 @@ hashed, so their spelling is fixed. The less obvious keys are:
 * ``is_unmet``, ``unmet``: whether the day is infeasible, and the limits that cannot be met.
 * ``electrical``, ``shown``: the result of the AC power flow, and its errors against the linear
   model where a limit is violated.
+* ``reason``: why the group is too small for a joint plan; absent otherwise.
 * ``refused``, ``inner``: the plans that the AC power flow rejected, and the safety margin.
 """
 
@@ -41,6 +42,7 @@ from veilgrid.coordination.public.public_parameters import POWER_BITS, PublicPar
 from veilgrid.coordination.public.sparsity import ProblemShape
 from veilgrid.errors import invariant
 from veilgrid.sealed.anderson import MixingRule, Mixture
+from veilgrid.sealed.group_rule import ANY_GROUP, GroupRule
 from veilgrid.sealed.iteration.active_set import AT_LOW, ActiveSet, changed_intervals
 from veilgrid.sealed.iteration.active_set_check import CheckScope
 from veilgrid.sealed.iteration.inputs import SETTLEMENT_AGENT_BUS
@@ -58,6 +60,7 @@ from veilgrid.sealed.task_kinds import (
     CERTIFICATE,
     DONE,
     INFEASIBILITY,
+    NO_PLAN,
     RAY,
     SITE_GAP,
     SOLUTION,
@@ -139,6 +142,8 @@ class TaskSchedule:
         The public parameters, with the current safety margin to the limits.
     flexible
         The buses whose sites have flexible devices.
+    group_rule
+        The smallest group of members, without which the day ends as if it were infeasible.
     excluded
         Buses that take their fallback, with the reason.
     status, certificate
@@ -173,6 +178,7 @@ class TaskSchedule:
     settings: ExchangeSettings
     turnover_min: float
     flexible: tuple[int, ...]
+    group_rule: GroupRule = ANY_GROUP
     task: Task = field(default_factory=lambda: Task(0, BIDS, 0))
     excluded: dict[int, str] = field(default_factory=dict)
     active_sets: dict[int, PackedActiveSet] = field(default_factory=dict)
@@ -209,10 +215,14 @@ class TaskSchedule:
         self.balance = ResidualBalancing(self.public_parameters.interval_count)
 
     @classmethod
-    def of(cls, public: PublicDay) -> "TaskSchedule":
+    def of(cls, public: PublicDay, group_rule: GroupRule = ANY_GROUP) -> "TaskSchedule":
         """Return the schedule of a day at its beginning."""
         return cls(
-            public.public_parameters, public.settings, public.reference_cost_min, public.flexible
+            public.public_parameters,
+            public.settings,
+            public.reference_cost_min,
+            public.flexible,
+            group_rule,
         )
 
     @property
@@ -321,7 +331,7 @@ class TaskSchedule:
                 return dict.fromkeys(self.participating_buses, 4 * interval_count + 1)
             case "site_gap":
                 return dict.fromkeys(self.participating_buses, 1)
-            case "ray":
+            case "ray" | "no_plan":
                 return {}
             case _:
                 count = self.spot_check.proof_count if self.task.kind == SPOT_CHECK else 1
@@ -348,7 +358,9 @@ class TaskSchedule:
 
     def outcome(self) -> dict[str, Any]:
         """Return what is public about the day so far."""
+        problem = self.group_rule.problem(self.excluded)
         return {
+            **({"reason": problem} if problem else {}),
             "status": self.status,
             "iterations": self.history[-1].iteration if self.history else 0,
             "history": [
@@ -371,7 +383,7 @@ class TaskSchedule:
         kind, iteration = self.task.kind, self.task.iteration
         match kind:
             case "bids":
-                self._set_next_task(STATE, 1)
+                self._start_admm()
             case "state":
                 self._on_state(result, iteration)
             case "answer":
@@ -384,6 +396,9 @@ class TaskSchedule:
                 self._on_infeasibility(result, iteration)
             case "challenge":
                 self._on_spot_check(result, iteration)
+            case "no_plan":
+                self.status = INFEASIBLE
+                self._set_next_task(DONE, iteration)
             case _:
                 invariant(kind == CERTIFICATE, "no task follows the end of a day")
                 self._on_certificate(result)
@@ -473,7 +488,11 @@ class TaskSchedule:
         self.iterations_with_start_state.clear()
         self.balance = ResidualBalancing(self.public_parameters.interval_count)
         self.public_parameters = self.public_parameters.with_penalty_scaling(None)
-        self._set_next_task(STATE, 1)
+        self._start_admm()
+
+    def _start_admm(self) -> None:
+        """Check the group before anything about it is opened. Each exclusion leads here too."""
+        self._set_next_task(NO_PLAN if self.group_rule.problem(self.excluded) else STATE, 1)
 
     def _on_state(self, result: dict[str, Any], iteration: int) -> None:
         previous, active_set = (

@@ -32,6 +32,7 @@ from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 from veilgrid.machine import Machine, NodeId
 from veilgrid.runtime.in_memory import InMemoryRunner
+from veilgrid.sealed.group_rule import GroupRule
 from veilgrid.sealed.iteration.program import Tolerances
 from veilgrid.sealed.keys import AGENT_NODE, SITES, Keys
 from veilgrid.sealed.messages import AbortNotice, AdmmStates
@@ -97,11 +98,16 @@ def build_machines(
     degree: int = 1,
     start: AdmmStates | None = None,
     run_state: RunState | None = None,
+    min_group_size: int = 1,
 ) -> DayMachines:
     """Create the parties, one state machine for all sites, and the settlement agent.
 
-    The keys are fresh unless ``run_state`` provides them.
+    The keys are fresh unless ``run_state`` provides them. For ``min_group_size``, each bus but the
+    substation counts as a member.
     """
+    root = public_day.public_parameters.limits.tree.root
+    members = tuple((bus,) for bus in range(len(public_day.shapes)) if bus != root)
+    group_rule = GroupRule(members, min_group_size)
     keys = (
         run_state.keys
         if run_state
@@ -119,7 +125,7 @@ def build_machines(
         name: party_class(day_config)(
             name,
             day_config,
-            TaskSchedule.of(public_day),
+            TaskSchedule.of(public_day, group_rule),
             public_day.shapes,
             Tolerances.of(public_day),
             decryption_key=Secret(bytes(decryption_key)),
@@ -136,7 +142,7 @@ def build_machines(
     group = SiteGroup(
         SITES,
         day_config,
-        TaskSchedule.of(public_day),
+        TaskSchedule.of(public_day, group_rule),
         sites,
         standalone_plans,
         keys=keys.sites,
@@ -386,6 +392,7 @@ def assemble_result(
         ),
         message_count=run.message_count,
         byte_count=run.byte_count,
+        is_traffic_measured=True,
         opened=public_outputs,
         payments=dict(site_outcome.payments) if certificate else None,
     )

@@ -210,6 +210,32 @@ def test_one_organisation_cannot_bring_back_a_member_that_has_left() -> None:
     assert log.state.members["anna"].includes(TOMORROW)
 
 
+def test_with_one_approval_no_other_party_admits_removes_or_brings_back_a_member() -> None:
+    log = Log()
+    log.each(["ben"], Leave())
+    before = log.state.members
+    for change in (join("cara"), Remove("anna"), before["ben"].join):
+        log.each(PARTIES[1:], Propose(change))
+        assert log.state.members == before
+        log.each(["party-1"], Approve(digest(change)))
+        assert log.state.members != before
+        before = log.state.members
+
+
+def test_a_higher_number_of_approvals_applies_at_once_and_a_lower_one_after_the_notice() -> None:
+    log = Log()
+    log.each(PARTIES[1:], Propose(charter_change(log.state, join_approvals=2)))
+    log.each(["operator", "party-1"], Propose(Remove("anna")))
+    log.each(["operator", "party-1"], Propose(join("cara")))
+    assert [member.join.node for member in log.state.members_on(TOMORROW)] == ["anna", "ben"]
+    log.skip_days(14)
+    log.approve(charter_change(log.state, join_approvals=1))
+    for days, is_admitted in ((13, False), (1, True)):
+        log.skip_days(days)
+        log.each(["operator"], Propose(join("cara")))
+        assert ("cara" in log.state.members) == is_admitted
+
+
 def test_two_different_organisations_confirm_a_member_and_three_parties_remove_it() -> None:
     log = Log(join_approvals=2)
     log.each(["operator", "party-1"], Propose(join("cara")))
@@ -227,6 +253,8 @@ def test_the_operator_alone_admits_by_default_but_replaces_no_key() -> None:
     for change, rejection in (
         (join("dora", metering_point="DE1"), Rejection.METER_TAKEN),
         (join("dora", metering_point="de 1"), Rejection.METER_TAKEN),
+        (join("dora", metering_point="\uff24E1"), Rejection.INVALID_TEXT),
+        (join("dora", name="Dora\x1b[2K"), Rejection.INVALID_TEXT),
         (join("dora", "cara"), Rejection.BUS_TAKEN),
         (join("dora", "nowhere"), Rejection.BUS_TAKEN),
         (join("anna", "dora"), Rejection.NAME_TAKEN),

@@ -6,8 +6,10 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from veilgrid.deploy.log.approvals import count_approvals
 from veilgrid.deploy.log.changes import enact, end_membership, is_day
 from veilgrid.deploy.log.records import (
+    RULES_VERSION,
     TOPIC_RULES,
     Approve,
     Change,
@@ -28,6 +30,7 @@ from veilgrid.deploy.log.records import (
     quorum,
 )
 from veilgrid.deploy.log.view import Decision, LogState, Proposal, TopicState, add_days
+from veilgrid.errors import SetupError
 
 PROPOSAL_DAYS: Final = 60
 """A change that has not been approved within this time is dropped."""
@@ -43,11 +46,28 @@ _TIME_MAX_S: Final = 2**36
 _PLANNING_KINDS: Final = ("run", "prices", "limit")
 
 
+class UnknownRulesError(SetupError):
+    """The parties have approved a version of the log's rules that this release does not know."""
+
+    def __init__(self, version: int) -> None:
+        super().__init__(
+            f"the community's log now follows version {version} of its rules, but this release "
+            f"knows only those up to {RULES_VERSION}; upgrade veilgrid on this host and restart it"
+        )
+
+
 def apply(state: LogState, sender: str, entry: Entry) -> tuple[LogState, Rejection | None]:
     """Return the state after an operation of the authenticated process ``sender``.
 
     Repeating an accepted operation changes nothing, so a sender may submit it again after a crash.
+
+    Raises
+    ------
+    UnknownRulesError
+        This release cannot tell what the operation does.
     """
+    if state.rules_version > RULES_VERSION:
+        raise UnknownRulesError(state.rules_version)
     if (process := state.processes().get(sender)) is None:
         return state, Rejection.NOT_ALLOWED
     if process.role == "party" and 0 <= entry.time_s < _TIME_MAX_S:
@@ -135,8 +155,7 @@ def _approve(state: LogState, sender: str, key: bytes) -> LogState | Rejection:
     if (proposal := state.proposals.get(key)) is None:
         return Rejection.UNKNOWN_PROPOSAL
     proposal = replace(proposal, approvers=tuple(sorted({*proposal.approvers, sender})))
-    count, needed = state.approvals(proposal)
-    if count < needed:
+    if count_approvals(state, proposal.change, proposal.approvers).missing:
         return replace(state, proposals=state.proposals | {key: proposal})
     if isinstance(result := enact(state, proposal.change, proposal.approvers), Rejection):
         return result

@@ -8,8 +8,14 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from veilgrid.deploy.deployment_file import POWER_LIMIT_KW, ProcessEntry, validate_deployment
-from veilgrid.deploy.gate_closure import check_schedule
+from veilgrid.deploy.deployment_file import ProcessEntry
+from veilgrid.deploy.log.log_settings import (
+    HEX_KEY,
+    NODE,
+    POWER_MAX_KW,
+    has_valid_schedule,
+    is_valid_day,
+)
 from veilgrid.deploy.log.records import (
     Change,
     ChangeCharter,
@@ -23,14 +29,13 @@ from veilgrid.deploy.log.records import (
     corrupt_max,
     digest,
     is_run_by_operator,
+    meter_key,
     quorum,
 )
 from veilgrid.deploy.log.view import Enacted, LogState, Membership, add_days
-from veilgrid.errors import ConfigError
 
-_NODE: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 _OWN_NODE: Final = re.compile(r"operator|(party|site)-[0-9]+")
-_KEY: Final = re.compile(r"[0-9a-f]{64}")
+_CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _HOST: Final = re.compile(r"[A-Za-z0-9._:-]{1,253}")
 _TEXT_MAX: Final = 200
 _START_DAYS_MAX: Final = 400
@@ -50,6 +55,35 @@ def enact(state: LogState, change: Change, approvers: tuple[str, ...]) -> LogSta
         return Rejection.FOUNDED if state.is_founded else _found(state, change, approvers)
     if not state.is_founded:
         return Rejection.NOT_FOUNDED
+    result = _enact_version_1(state, change, approvers)
+    if isinstance(result, Rejection) or state.rules_version == 1:
+        return result
+    return _check_version_2(state, change) or result
+
+
+def _check_version_2(state: LogState, change: Change) -> Rejection | None:
+    """Apply the checks that version 2 adds. They spare whatever an earlier version has accepted."""
+    if isinstance(change, ChangeCharter) and change.charter.rules_version < state.rules_version:
+        return Rejection.OLDER_RULES
+    if (
+        isinstance(change, Join)
+        and change.node not in state.members
+        and not has_plain_texts(change)
+    ):
+        return Rejection.INVALID_TEXT
+    return None
+
+
+def has_plain_texts(join: Join) -> bool:
+    """Return whether no letter of a metering point can imitate another, and nothing is hidden."""
+    return join.metering_point.isascii() and not _CONTROL.search(join.name + join.metering_point)
+
+
+def _enact_version_1(
+    state: LogState,
+    change: ChangeCharter | Move | Join | ReplaceKey | Remove,
+    approvers: tuple[str, ...],
+) -> LogState | Rejection:
     match change:
         case ChangeCharter():
             return _change_charter(state, change, approvers)
@@ -75,9 +109,10 @@ def is_key_rotation(old: Charter, new: Charter) -> bool:
     """Return whether two charters differ only in keys that the operator's own folder has made.
 
     Nobody new gains access, so this needs no notice; a party of an earlier operator does not
-    qualify. The old key of a party is gone, so the other parties must be a quorum.
+    qualify. The old key of a party is gone, so the other parties must be a quorum. The version of
+    the rules may differ too, so that a community gets a new one at once.
     """
-    before, after = old.deployment.process, new.deployment.process
+    before, after = old.processes, new.processes
     pairs = [(a, b) for a, b in zip(before, after, strict=False) if a != b]
     party_count, rotated_count = len(old.parties), sum(a.role == "party" for a, _ in pairs)
     return (
@@ -87,7 +122,8 @@ def is_key_rotation(old: Charter, new: Charter) -> bool:
         and all(replace(b, verify_key=a.verify_key) == a for a, b in pairs)
         and party_count - rotated_count >= quorum(party_count)
         and (old.buses, old.files) == (new.buses, new.files)
-        and replace(new.deployment, process=before) == old.deployment
+        and replace(new.log_settings, process=()) == replace(old.log_settings, process=())
+        and (old.rules_version == 1 or old.later_settings == new.later_settings)
     )
 
 
@@ -101,7 +137,7 @@ def is_day(text: str) -> bool:
 
 def _found(state: LogState, change: Found, approvers: tuple[str, ...]) -> LogState | Rejection:
     charter = change.charter
-    if not _is_well_formed(charter) or any(check_schedule(charter.deployment, "")):
+    if not _is_well_formed(charter) or not has_valid_schedule(charter.log_settings):
         return Rejection.INVALID_CHARTER
     others = [entry for entry in charter.parties if not _OWN_NODE.fullmatch(entry.node)]
     if charter.operator.organisation in {entry.organisation or entry.node for entry in others}:
@@ -135,11 +171,11 @@ def _change_charter(
         return Rejection.INVALID_CHARTER
     if change.start_day > add_days(state.today, _START_DAYS_MAX):
         return Rejection.INVALID_CHARTER
-    old, new = latest.charter.deployment, charter.deployment
+    old, new = latest.charter.log_settings, charter.log_settings
     if (old.scheme, old.zone) != (new.scheme, new.zone):
         return Rejection.FIXED_SETTING
     is_rotation = is_key_rotation(latest.charter, charter)
-    notice_days = 0 if is_rotation else state.charter_on(state.today).deployment.notice_days
+    notice_days = 0 if is_rotation else state.charter_on(state.today).log_settings.notice_days
     # A corrupt party can hold the log's time back while another is down, but not t + 1 clocks.
     clocks = sorted((state.clocks.get(party, 0) for party in state.parties()), reverse=True)
     today = max(state.today, state.day_at(clocks[corrupt_max(len(clocks))]))
@@ -163,9 +199,9 @@ def _change_charter(
 def _check_successors(state: LogState, charter: Charter, start_day: str) -> Rejection | None:
     """Check a charter's processes against those that it succeeds."""
     latest = state.charters[-1].charter
-    known = {(entry.node, entry.role, entry.verify_key) for entry in latest.deployment.process}
+    known = {(entry.node, entry.role, entry.verify_key) for entry in latest.processes}
     names, keys = _names_and_keys(state)
-    for entry in charter.deployment.process:
+    for entry in charter.processes:
         if (entry.node, entry.role, entry.verify_key) in known:
             continue
         # The operator's processes may keep their names with new keys. A party that is replaced may
@@ -191,12 +227,12 @@ def _move(state: LogState, move: Move) -> LogState | Rejection:
 
 def _check_newcomer(state: LogState, join: Join) -> Rejection | None:
     if not (
-        _NODE.fullmatch(join.node)
+        NODE.fullmatch(join.node)
         and not is_run_by_operator(join.node)
-        and _KEY.fullmatch(join.verify_key)
+        and HEX_KEY.fullmatch(join.verify_key)
         and max(len(join.name), len(join.metering_point)) <= _TEXT_MAX
         and math.isfinite(join.power_kw)
-        and 0 <= join.power_kw <= POWER_LIMIT_KW
+        and 0 <= join.power_kw <= POWER_MAX_KW
         and 0 < len(join.buses) == len(set(join.buses))
     ):
         return Rejection.MALFORMED
@@ -214,7 +250,8 @@ def _join(
             return rejection
     others = [member for member in state.members.values() if member is not former]
     staying = [m.join for m in others if not m.end_day or m.end_day > first_day]
-    if _meter_key(join) and any(_meter_key(join) == _meter_key(other) for other in staying):
+    meter = meter_key(join.metering_point)
+    if meter and any(meter == meter_key(other.metering_point) for other in staying):
         return Rejection.METER_TAKEN
     taken = {bus for member in staying for bus in member.buses}
     # A bus that an approved charter adds can be joined from the start of that charter.
@@ -238,15 +275,10 @@ def _join(
     return _checked(joined, first_day) if first_day else joined
 
 
-def _meter_key(join: Join) -> bytes:
-    """Return a metering point without case and punctuation, whatever the version of Unicode."""
-    return re.sub(rb"[^a-z0-9\x80-\xff]", b"", join.metering_point.encode().lower())
-
-
 def _replace_key(state: LogState, change: ReplaceKey) -> LogState | Rejection:
     if (member := state.members.get(change.node)) is None:
         return Rejection.UNKNOWN_NODE
-    if not _KEY.fullmatch(change.verify_key):
+    if not HEX_KEY.fullmatch(change.verify_key):
         return Rejection.MALFORMED
     if change.verify_key in _names_and_keys(state)[1]:
         return Rejection.NAME_TAKEN
@@ -257,7 +289,7 @@ def _replace_key(state: LogState, change: ReplaceKey) -> LogState | Rejection:
 def _names_and_keys(state: LogState) -> tuple[set[str], set[str]]:
     """Return the names and the keys that any process has ever had."""
     entries: list[ProcessEntry | Join] = [member.join for member in state.members.values()]
-    entries += [entry for item in state.charters for entry in item.charter.deployment.process]
+    entries += [entry for item in state.charters for entry in item.charter.processes]
     keys = {key for member in state.members.values() for _, key in member.new_keys}
     return {entry.node for entry in entries}, keys | {entry.verify_key for entry in entries}
 
@@ -272,18 +304,18 @@ def _is_well_formed(charter: Charter) -> bool:
     ):
         return False
     try:
-        deployment = charter.deployment
+        settings = charter.log_settings
     except (msgspec.DecodeError, UnicodeDecodeError):
         return False
-    entries = deployment.process
-    organisations = {entry.organisation or entry.node for entry in charter.parties}
+    entries = charter.processes
+    organisations = set(charter.organisations.values())
     requested = [entry for entry in charter.parties if entry.node.endswith("-party")]
     return (
-        deployment.scheme == "sealed"
+        settings.scheme == "sealed"
         and all(e.organisation in ("", e.node.removesuffix("-party")) for e in requested)
-        and bool(deployment.daily_inputs_port)
+        and bool(settings.bulletin_port)
         and sum(entry.role == "operator" for entry in entries) == 1
-        and 1 <= deployment.join_approvals <= len(organisations)
+        and 1 <= settings.join_approvals <= len(organisations)
         and all((entry.role == "site") == is_run_by_operator(entry.node) for entry in entries)
         and len({entry.verify_key for entry in entries}) == len(entries)
         and len(set(charter.buses)) == len(charter.buses)
@@ -296,12 +328,11 @@ def _checked(state: LogState, first_day: str) -> LogState | Rejection:
     starts = [item.start_day for item in state.charters]
     starts += [member.first_day for member in state.members.values()]
     for day in sorted({first_day, *(start for start in starts if start > first_day)}):
-        try:
-            deployment = validate_deployment(state.deployment_on(day), "the charter")
-        except ConfigError:
+        processes = state.processes_on(day)
+        if not is_valid_day(state.charter_on(day).log_settings, processes):
             return Rejection.INVALID_CHARTER
         buses = set(state.charter_on(day).buses)
-        sites = [entry for entry in deployment.process if entry.role == "site"]
+        sites = [entry for entry in processes if entry.role == "site"]
         if not all(entry.buses and buses.issuperset(entry.buses) for entry in sites):
             return Rejection.BUS_TAKEN
     return state

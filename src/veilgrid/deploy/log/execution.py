@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from veilgrid.deploy.deployment_file import ProcessEntry
-from veilgrid.deploy.log.application import apply
+from veilgrid.deploy.log.application import UnknownRulesError, apply
 from veilgrid.deploy.log.records import (
     OPERATION_BYTES_MAX,
     Entry,
@@ -78,8 +78,8 @@ class LogApplication:
             return state, b""
         try:
             state, rejection = apply(state, context.client, entry)
-        except (MemoryError, OSError):  # These concern one host, which must not decide alone.
-            raise
+        except (MemoryError, OSError, UnknownRulesError):
+            raise  # These concern one host, which must not decide alone.
         except Exception as error:  # noqa: BLE001 - it would stop every process for good
             name = type(error).__name__
             _log.error("an operation of %s has raised %s, and is rejected", context.client, name)

@@ -11,6 +11,7 @@ from datetime import datetime, time, timedelta
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
+from veilgrid.deploy.log.application import UnknownRulesError
 from veilgrid.deploy.log.client import LogClient
 from veilgrid.deploy.log.folder import open_wal
 from veilgrid.deploy.log.follower import Follower, ForkError, extension_of
@@ -87,7 +88,7 @@ class LogHost:
         self._settings, self._signer, self._me = settings, signer, settings.node
         self._clock, self._connected, self._check_founding = clock, connected, check_founding
         self.failure = self._accusation = ""
-        self._is_broken = self._is_forked = self._is_loaded = False
+        self._is_broken = self._is_halted = self._is_loaded = False
         self._load()
         self.log_id = self._wal.genesis.digest()
         self.state: LogState = self._core.service.application.genesis()
@@ -128,7 +129,7 @@ class LogHost:
 
     def due_s(self) -> float:
         """Return the next deadline."""
-        if self._is_broken or self._is_forked:
+        if self._is_broken or self._is_halted:
             return math.inf
         due_s = self._client.due_s(self._core.service)
         if isinstance(self._core, Follower):
@@ -175,7 +176,7 @@ class LogHost:
         self._is_loaded = True
 
     def _step(self, handler: Callable[[], list[Effect]]) -> list[Effect]:
-        if self._is_broken or self._is_forked:
+        if self._is_broken or self._is_halted:
             return []
         try:
             effects = self._commit(handler())
@@ -184,8 +185,8 @@ class LogHost:
         except StateError:
             self._is_broken, self._is_loaded = True, False
             raise
-        except ForkError as error:
-            self._is_forked, self.failure = True, str(error)
+        except (ForkError, UnknownRulesError) as error:
+            self._is_halted, self.failure = True, str(error)
             return []
         return [*effects, *self._announce()]
 

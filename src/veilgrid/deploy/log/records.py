@@ -5,14 +5,19 @@ left out of the encoding: a later release can add one without changing any store
 """
 
 import hashlib
+import re
 from enum import StrEnum
 from functools import lru_cache
-from typing import Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 
 from veilgrid.deploy.deployment_file import DeploymentFile, ProcessEntry
+from veilgrid.deploy.log.log_settings import LogSettings
 
+RULES_VERSION: Final = 2
+"""The newest version of the log's rules. This release executes all versions up to it [log 2]."""
+VERSION_KEY: Final = "rules_version"
 OPERATION_BYTES_MAX: Final = 1_000_000
 LOCAL_KEYS: Final = ("run", "scenario", "register", "register_sha256")
 """The keys of ``deployment.toml`` that describe the files of one host, and are no rules."""
@@ -33,7 +38,7 @@ class Charter(_Value, frozen=True):
     ----------
     settings
         A `DeploymentFile` in JSON, without the members' processes. Every key of that file is
-        thereby a setting of the charter.
+        thereby a setting of the charter. One further key holds the `rules_version`.
     buses
         All buses that have a site. Those without a member belong to the operator's site process.
     files
@@ -46,27 +51,77 @@ class Charter(_Value, frozen=True):
 
     @classmethod
     def of(
-        cls, deployment: DeploymentFile, buses: tuple[str, ...], files: dict[str, bytes]
+        cls,
+        deployment: DeploymentFile,
+        buses: tuple[str, ...],
+        files: dict[str, bytes],
+        rules_version: int = RULES_VERSION,
     ) -> "Charter":
-        """Return the charter with these settings; the members' processes are left out."""
+        """Return the charter with these settings; the members' processes are left out.
+
+        So are the keys that `LogSettings` lacks while they have their default, so that a release
+        which adds one still writes the same charter.
+        """
         kept = [p for p in deployment.process if p.role != "site" or is_run_by_operator(p.node)]
-        settings = msgspec.json.encode(msgspec.structs.replace(deployment, process=tuple(kept)))
-        return cls(settings, buses, dict(sorted(files.items())))
+        values = msgspec.to_builtins(msgspec.structs.replace(deployment, process=tuple(kept)))
+        defaults = msgspec.to_builtins(DeploymentFile(format=1, name="", process=()))
+        settings: dict[str, Any] = {
+            key: value
+            for key, value in values.items()
+            if key in LogSettings.__struct_fields__ or value != defaults[key]
+        }
+        if rules_version > 1:
+            settings[VERSION_KEY] = rules_version
+        return cls(msgspec.json.encode(settings), buses, dict(sorted(files.items())))
 
     @property
     def deployment(self) -> DeploymentFile:
-        """The decoded settings."""
-        return _decode_settings(self.settings)
+        """The settings for services and commands. The log's rules must not read them."""
+        return _decode_deployment(self.settings)
+
+    @property
+    def log_settings(self) -> LogSettings:
+        """The settings for the log's rules, which read the same in every release."""
+        return _decode_log_settings(self.settings)
+
+    @property
+    def later_settings(self) -> dict[str, bytes]:
+        """The JSON values of the settings that `LogSettings` lacks, except for the version."""
+        try:
+            values = msgspec.json.decode(self.settings, type=dict[str, msgspec.Raw])
+        except (msgspec.DecodeError, UnicodeDecodeError):  # The name of a key is not text.
+            return {"": self.settings}
+        known = (*LogSettings.__struct_fields__, VERSION_KEY)
+        return {key: bytes(value) for key, value in values.items() if key not in known}
+
+    @property
+    def rules_version(self) -> int:
+        """The version of the log's rules; 1 unless the settings state a higher one.
+
+        It is no field of this record, because a release that knows only version 1 rejects unknown
+        fields, but skips unknown settings. It thus agrees on the state until a quorum has approved.
+        """
+        return _decode_version(self.settings)
+
+    @property
+    def processes(self) -> tuple[ProcessEntry, ...]:
+        """The processes, without those of the members."""
+        return _decode_processes(self.settings)
 
     @property
     def parties(self) -> tuple[ProcessEntry, ...]:
         """The MPC parties, which are also the replicas of the log."""
-        return tuple(entry for entry in self.deployment.process if entry.role == "party")
+        return tuple(entry for entry in self.processes if entry.role == "party")
 
     @property
     def operator(self) -> ProcessEntry:
         """The operator's process."""
-        return next(entry for entry in self.deployment.process if entry.role == "operator")
+        return next(entry for entry in self.processes if entry.role == "operator")
+
+    @property
+    def organisations(self) -> dict[str, str]:
+        """The organisation of each party. A party that names none counts for itself."""
+        return {entry.node: entry.organisation or entry.node for entry in self.parties}
 
 
 class Join(_Value, frozen=True, tag=True):
@@ -261,6 +316,8 @@ class Rejection(StrEnum):
     OUT_OF_RANGE = "the topic is too old, too far ahead or not in the schedule"
     CLOSED = "the topic is closed"
     REPEATED = "the sender has submitted something else to this topic"
+    INVALID_TEXT = "a metering point must be printable ASCII, and a name has no control character"
+    OLDER_RULES = "the version of the log's rules cannot be lowered"
 
 
 def digest(value: msgspec.Struct) -> bytes:
@@ -273,6 +330,11 @@ def is_run_by_operator(node: str) -> bool:
     return node.removeprefix("site-").isdecimal()
 
 
+def meter_key(metering_point: str) -> bytes:
+    """Return a metering point without ASCII case and punctuation, whatever the Unicode version."""
+    return re.sub(rb"[^a-z0-9\x80-\xff]", b"", metering_point.encode().lower())
+
+
 def corrupt_max(party_count: int) -> int:
     """Return t, the number of corrupt parties against which the log and the MPC are safe."""
     return (party_count - 1) // 2
@@ -283,6 +345,35 @@ def quorum(party_count: int) -> int:
     return (party_count + corrupt_max(party_count)) // 2 + 1
 
 
+class _Version(msgspec.Struct):
+    rules_version: int = 1
+
+
 @lru_cache(maxsize=64)
-def _decode_settings(settings: bytes) -> DeploymentFile:
-    return msgspec.json.decode(settings, type=DeploymentFile)
+def _decode_version(settings: bytes) -> int:
+    try:
+        return max(msgspec.json.decode(settings, type=_Version).rules_version, 1)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return 1
+
+
+@lru_cache(maxsize=64)
+def _decode_log_settings(settings: bytes) -> LogSettings:
+    return msgspec.json.decode(settings, type=LogSettings)
+
+
+@lru_cache(maxsize=64)
+def _decode_processes(settings: bytes) -> tuple[ProcessEntry, ...]:
+    entries = _decode_log_settings(settings).process
+    return tuple(ProcessEntry(**msgspec.structs.asdict(entry)) for entry in entries)
+
+
+@lru_cache(maxsize=64)
+def _decode_deployment(settings: bytes) -> DeploymentFile:
+    try:
+        return msgspec.json.decode(settings, type=DeploymentFile)
+    except (msgspec.ValidationError, UnicodeDecodeError):
+        # The log accepts any value of a later setting. No honest party approves such a charter, but
+        # it can be pending, and has to be shown beside the other pending changes.
+        checked = msgspec.json.encode(_decode_log_settings(settings))
+        return msgspec.json.decode(checked, type=DeploymentFile)

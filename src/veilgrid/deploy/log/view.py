@@ -13,16 +13,11 @@ from msgspec.structs import replace
 from veilgrid.deploy.deployment_file import DeploymentFile, ProcessEntry
 from veilgrid.deploy.log.records import (
     Change,
-    ChangeCharter,
     Charter,
     Join,
     Move,
-    Remove,
-    ReplaceKey,
     Topic,
     TopicKind,
-    corrupt_max,
-    quorum,
 )
 
 
@@ -145,7 +140,12 @@ class LogState(_Part, frozen=True):
     @property
     def zone(self) -> str:
         """The community's time zone, which never changes."""
-        return self.charters[0].charter.deployment.zone if self.charters else "UTC"
+        return self.charters[0].charter.log_settings.zone if self.charters else "UTC"
+
+    @property
+    def rules_version(self) -> int:
+        """The version of the rules for the next operation: that of the latest approved charter."""
+        return self.charters[-1].charter.rules_version if self.charters else 1
 
     @property
     def today(self) -> str:
@@ -175,9 +175,13 @@ class LogState(_Part, frozen=True):
 
     def deployment_on(self, day: str, at: int | None = None) -> DeploymentFile:
         """Return the settings and all processes of a day, as a membership file would list them."""
+        return replace(self.charter_on(day).deployment, process=self.processes_on(day, at))
+
+    def processes_on(self, day: str, at: int | None = None) -> tuple[ProcessEntry, ...]:
+        """Return all processes of a day. The operator's site processes hold the vacant buses."""
         charter = self.charter_on(day)
         members = [member.entry(at) for member in self.members_on(day)]
-        entries = [self.moved(entry, at) for entry in charter.deployment.process]
+        entries = [self.moved(entry, at) for entry in charter.processes]
         hosts = [entry for entry in entries if entry.role == "site"]
         taken = {bus for entry in members for bus in entry.buses}
         for index, host in enumerate(hosts):
@@ -185,7 +189,7 @@ class LogState(_Part, frozen=True):
             buses = host.buses if index else [bus for bus in charter.buses if bus not in others]
             vacant = tuple(bus for bus in buses if bus not in taken)
             entries[entries.index(host)] = replace(host, buses=vacant)
-        return replace(charter.deployment, process=(*entries, *members))
+        return (*entries, *members)
 
     def processes(self) -> dict[str, ProcessEntry]:
         """Return the processes that may sign operations: today's, and all members ever admitted."""
@@ -197,22 +201,12 @@ class LogState(_Part, frozen=True):
                 for node, role, key in self.founders
             }
         entries = {node: member.entry() for node, member in self.members.items()}
-        return entries | {entry.node: entry for entry in self.deployment_on(self.today).process}
+        return entries | {entry.node: entry for entry in self.processes_on(self.today)}
 
     def candidates(self) -> dict[str, ProcessEntry]:
-        """Return the processes of pending joins and coming charters, which may read the log."""
-        entries = list[ProcessEntry]()
-        for proposal in self.proposals.values():
-            match proposal.change:
-                case Join(node, key, buses):
-                    entries.append(
-                        ProcessEntry(node=node, role="site", verify_key=key, buses=buses)
-                    )
-                case ChangeCharter(charter):
-                    entries += charter.deployment.process
-        for item in self.upcoming_charters(self.today):
-            entries += item.charter.deployment.process
-        return {entry.node: self.moved(entry) for entry in entries}
+        """Return the processes of approved charters that start later; they may read the log."""
+        charters = [item.charter for item in self.upcoming_charters(self.today)]
+        return {entry.node: self.moved(entry) for item in charters for entry in item.processes}
 
     def parties(self) -> tuple[str, ...]:
         """Return the parties whose votes count today."""
@@ -232,26 +226,6 @@ class LogState(_Part, frozen=True):
         """Return the value that t + 1 parties have reported, if there is one."""
         decision = self.decisions.get(topic.key)
         return decision.value if decision and (at is None or decision.position <= at) else None
-
-    def approvals(self, proposal: Proposal) -> tuple[int, int]:
-        """Return how many approvals of a change count, and how many it needs [log 2]."""
-        parties, change = self.parties(), proposal.change
-        by_parties = sum(node in parties for node in proposal.approvers), quorum(len(parties))
-        if not isinstance(change, Join | ReplaceKey | Remove):
-            return by_parties
-        charter = self.charter_on(self.today)
-        needed = charter.deployment.join_approvals
-        if isinstance(change, Remove) and needed > 1:
-            return by_parties
-        names = {entry.node: entry.organisation or entry.node for entry in charter.parties}
-        # A new key can fetch a member's statements, and a member that is re-admitted is billed.
-        if change.node in self.members and not isinstance(change, Remove):
-            needed = max(needed, min(corrupt_max(len(parties)) + 1, len(set(names.values()))))
-        operator = charter.operator
-        if needed == 1 or operator.organisation in names.values():
-            # Otherwise it is unknown which party the operator runs, and it might count twice.
-            names[operator.node] = operator.organisation
-        return len({names[node] for node in proposal.approvers if node in names}), needed
 
     def moved(self, entry: ProcessEntry, at: int | None = None) -> ProcessEntry:
         """Return a process of a charter with its latest address."""

@@ -14,6 +14,7 @@ import msgspec
 
 from veilgrid.deploy.deployment_file import DeploymentFile, ProcessEntry
 from veilgrid.deploy.enrolment import SAFER_WHEN_HIGHER
+from veilgrid.deploy.log.approvals import count_approvals, join_approvals, operator_organisation
 from veilgrid.deploy.log.changes import enact
 from veilgrid.deploy.log.records import (
     Change,
@@ -109,7 +110,7 @@ def pending_changes(state: LogState, identifier: str | None = None) -> list[Desc
     for key, proposal in state.proposals.items():
         if identifier not in (None, change_id(key)):
             continue
-        count, needed = state.approvals(proposal)
+        tally = count_approvals(state, proposal.change, proposal.approvers)
         kind, title, details = describe_change(state, proposal.change)
         result, start = enact(state, proposal.change, ()), ""
         if isinstance(result, Rejection):
@@ -127,7 +128,7 @@ def pending_changes(state: LogState, identifier: str | None = None) -> list[Desc
                 details=tuple(map(printable, details)),
                 start=start,
                 approved_by=proposal.approvers,
-                approvals_missing=max(needed - count, 0),
+                approvals_missing=tally.missing,
             )
         )
     return descriptions
@@ -152,9 +153,10 @@ def upcoming_changes(state: LogState, day: str) -> list[Description]:
 def trust_notice(state: LogState, day: str) -> str:
     """Return whom members have to trust for the list of members, if that is a single party."""
     charter = state.charter_on(day)
-    if charter.deployment.join_approvals > 1:
+    if max(charter.deployment.join_approvals, join_approvals(state)) > 1:
         return ""
-    names = {entry.organisation or entry.node for entry in (charter.operator, *charter.parties)}
+    admitters = [charter.operator, *(charter.parties if state.rules_version == 1 else ())]
+    names = {entry.organisation or entry.node for entry in admitters}
     return printable(
         f"One approval admits a member, so you trust each of {', '.join(sorted(names))} not to "
         "invent members, among whom your data would no longer be hidden."
@@ -185,6 +187,9 @@ def _changed_rules(old: DeploymentFile, new: DeploymentFile) -> Iterator[tuple[s
 
 
 def _differences_by_subject(old: Charter, new: Charter) -> Iterator[tuple[str, list[str]]]:
+    if old.rules_version != new.rules_version:
+        line = f"version of the log's rules: {old.rules_version} -> {new.rules_version}"
+        yield line, [line]
     for line, risk in _changed_rules(old.deployment, new.deployment):
         yield line, [line, *([f"warning: {risk}"] if risk else [])]
     old_entries, new_entries = old.deployment.process, new.deployment.process
@@ -217,8 +222,7 @@ def _differences_by_subject(old: Charter, new: Charter) -> Iterator[tuple[str, l
 
 def _operators_parties(charter: Charter) -> set[str]:
     """Return the parties for whose organisation the operator's approvals count."""
-    name = charter.operator.organisation
-    return {entry.node for entry in charter.parties if (entry.organisation or entry.node) == name}
+    return operator_organisation(charter) - {charter.operator.node}
 
 
 def _file_differences(name: str, old: bytes | None, new: bytes | None) -> list[str]:

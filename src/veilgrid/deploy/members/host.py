@@ -15,16 +15,20 @@ import msgspec
 
 from veilgrid.deploy.log import outbox
 from veilgrid.deploy.log.application import apply
+from veilgrid.deploy.log.approvals import count_approvals
 from veilgrid.deploy.log.folder import read_state
+from veilgrid.deploy.log.log_settings import HEX_KEY
 from veilgrid.deploy.log.records import (
     Approve,
     Change,
     ChangeCharter,
     Entry,
     Found,
+    Join,
     Operation,
     Propose,
     Rejection,
+    ReplaceKey,
     Withdraw,
     digest,
 )
@@ -34,6 +38,7 @@ from veilgrid.deploy.members.rules import check_charter
 from veilgrid.deploy.service.founding import founding_record
 from veilgrid.deploy.settings import Settings, local_node_files, read_settings
 from veilgrid.errors import Finding, InputError, VeilgridError
+from veilgrid.signature import is_usable_key
 
 _POLL_S: Final = 0.25
 _POLLS_MAX: Final = 40
@@ -116,6 +121,7 @@ class Host:
 
     def propose(self, change: Change) -> Outcome:
         """Propose a change with the approvals of this host; a rejection raises `InputError`."""
+        _check_key(change)
         return self._vote(Propose(change), digest(change))
 
     def approve(self, identifier: str) -> Outcome:
@@ -123,6 +129,7 @@ class Host:
         key = self.pending_key(identifier)
         if isinstance(change := self.state().proposals[key].change, ChangeCharter):
             check_charter(change.charter)
+        _check_key(change)
         return self._vote(Approve(key), key)
 
     def withdraw(self, identifier: str) -> Outcome:
@@ -192,8 +199,8 @@ def outcome_of(state: LogState, key: bytes, *, is_recorded: bool) -> Outcome:
     """Return the progress of a change that has been proposed in a state."""
     if (proposal := state.proposals.get(key)) is None:
         return Outcome(change_id(key), "approved" if is_recorded else "queued")
-    count, needed = state.approvals(proposal)
-    return Outcome(change_id(key), "pending" if is_recorded else "queued", needed - count)
+    missing = count_approvals(state, proposal.change, proposal.approvers).missing
+    return Outcome(change_id(key), "pending" if is_recorded else "queued", missing)
 
 
 def provisional_state(found: Found) -> LogState:
@@ -204,6 +211,15 @@ def provisional_state(found: Found) -> LogState:
         charters=(Enacted(found.charter, "", 0, ()),),
         members={join.node: Membership(join, "", ()) for join in found.members},
     )
+
+
+def _check_key(change: Change) -> None:
+    """Reject a member's key that nobody can hold. The log itself checks only its digits."""
+    if isinstance(change, Join | ReplaceKey) and not (
+        HEX_KEY.fullmatch(change.verify_key) and is_usable_key(bytes.fromhex(change.verify_key))
+    ):
+        advice = "ask the member for a new request"
+        raise InputError([Finding(change.node, "has no valid Ed25519 public key", advice)])
 
 
 def _rejected(rejection: Rejection) -> InputError:

@@ -7,9 +7,10 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from veilgrid.deploy.enrolment import REQUEST_SUFFIX, make_request, read_request
+from veilgrid.deploy.log.approvals import count_approvals, join_approvals
 from veilgrid.deploy.log.changes import enact
 from veilgrid.deploy.log.records import Join, Leave, Rejection, ReplaceKey, digest
-from veilgrid.deploy.log.view import LogState, Proposal
+from veilgrid.deploy.log.view import LogState
 from veilgrid.deploy.members.admission import Admission, decode_admission, install_admission
 from veilgrid.deploy.members.descriptions import (
     change_id,
@@ -67,7 +68,7 @@ def preview_invitation(invitation: MemberInvitation) -> Preview:
         name=invitation.name,
         buses=invitation.buses,
         parties=charter.parties,
-        join_approvals=charter.deployment.join_approvals,
+        join_approvals=join_approvals(state),
         trust_notice=trust_notice(state, state.next_open_day),
         state=state,
         is_founded=admission.founding is None,
@@ -113,7 +114,7 @@ def join_with_admission(folder: Path, admission: Admission) -> Joined:
     if key in state.proposals:
         outcome = outcome_of(state, key, is_recorded=True)
     else:
-        needed = state.approvals(Proposal(change, "", "", ()))[1]
+        needed = count_approvals(state, change, ()).needed
         outcome = Outcome(change_id(key), "queued", needed - 1)
     _, title, details = describe_change(state, change)
     return Joined(entries, outcome, tuple(map(printable, (title, *details))))
@@ -148,7 +149,7 @@ def leave_community(host: Host, settings: Settings) -> bool:
         raise Unreachable(f"{error}; {advice}") from None
     if response.error:
         raise InputError([Finding(settings.node, f"cannot leave: {printable(response.error)}")])
-    return deployment.join_approvals == 1
+    return join_approvals(state) == 1
 
 
 def _request(

@@ -21,6 +21,7 @@ from veilgrid.deploy.enrolment import (
     read_request,
 )
 from veilgrid.deploy.folder_files import PORT_MAX, STATUS_PORT_OFFSET
+from veilgrid.deploy.log.changes import has_plain_texts
 from veilgrid.deploy.log.folder import log_id
 from veilgrid.deploy.log.records import Join, Remove, ReplaceKey, Withdraw, digest
 from veilgrid.deploy.log.view import LogState, Membership
@@ -64,6 +65,10 @@ def invite_members(
             findings.append(Finding(name, "cannot be the name of a member", advice))
     if metering_point and len(buses_by_name) > 1:
         findings.append(Finding("--metering-point", "is for one member", "invite each by itself"))
+    if not has_plain_texts(Join("", "", (), metering_point=metering_point)):
+        advice = "type it again; a copied text can hold letters that only look like these"
+        problem = f"{metering_point!a} has characters other than printable ASCII"
+        findings.append(Finding("--metering-point", problem, advice))
     if findings:
         raise InputError(findings)
     terms = IssuedInvitation(

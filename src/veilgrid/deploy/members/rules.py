@@ -14,6 +14,7 @@ from veilgrid.deploy.log.records import Charter
 from veilgrid.deploy.members.network import public_scenario
 from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE
 from veilgrid.deploy.service.billing.contracts import MEMBERS_FILE, SHARES_FILE
+from veilgrid.deploy.service.rules_upgrade import check_supported
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.discovery import InputFile
@@ -70,6 +71,7 @@ def check_charter(charter: Charter) -> None:
     """Reject a charter that the log would accept, but under which nobody could plan or bill."""
     from veilgrid.sealed.public_parameters_file import PublicParametersFile
 
+    check_supported(charter)
     public = public_scenario(charter)
     PublicParametersFile.decode(
         charter.files.get(PUBLIC_PARAMETERS_FILE, b""), PUBLIC_PARAMETERS_FILE

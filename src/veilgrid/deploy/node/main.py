@@ -600,9 +600,11 @@ def _status(outcome: Any) -> str:
 
 
 def _infeasibility(outcome: Any, buses: Sequence[str]) -> str:
-    """Return which limits no plan of a sealed day can meet; empty unless the day is infeasible."""
+    """Return why a sealed day has no joint plan; empty unless the day is infeasible."""
     if _status(outcome) != "infeasible":
         return ""
+    if reason := outcome.public.get("reason"):  # Too few members are left for a joint plan.
+        return str(reason)
     intervals: dict[str, set[int]] = {}
     for row, interval, _ in outcome.public.get("unmet", ()):
         kind, bus = describe_row(int(row), len(buses))
@@ -628,7 +630,8 @@ def _result_json(
     if electrical := certificate.get("electrical"):
         extremes = {key: electrical.get(key) for key in ("vm_min_pu", "vm_max_pu", "loading_max")}
         details["ac_check"] = {"passed": has_passed_power_flow(electrical), **extremes}
-    return {**identity, "status": _status(outcome), "sites": plan, **details}
+    status = "alone" if "reason" in public else _status(outcome)
+    return {**identity, "status": status, "sites": plan, **details}
 
 
 def _log_end(outcome: Any) -> None:

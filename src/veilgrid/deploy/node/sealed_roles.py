@@ -17,6 +17,7 @@ from veilgrid.coordination.public.float_bytes import decode_doubles, encode_doub
 from veilgrid.coordination.public.serialise import pack_public, pack_site
 from veilgrid.deploy.attestation import PolicyVerifier, make_quote_function
 from veilgrid.deploy.attested_roles import with_attestation
+from veilgrid.deploy.log.records import is_run_by_operator
 from veilgrid.deploy.node.role import (
     SEALED_ROLES,
     ProcessRole,
@@ -40,6 +41,7 @@ from veilgrid.ledger.day.replica import DayReplica
 from veilgrid.machine import Machine, NodeId
 from veilgrid.sealed import assembly, messages
 from veilgrid.sealed.attestation import AdmissionGate, attestation_peers
+from veilgrid.sealed.group_rule import ANY_GROUP, GroupRule
 from veilgrid.sealed.ledger.messages import (
     LEDGER_JOURNAL,
     OFF_LEDGER_RECORDS,
@@ -86,6 +88,27 @@ def _day_config(settings: Settings, inputs: SealedInputs, excluded: Collection[s
     )
 
 
+def plan_group_rule(
+    settings: Settings, buses: Sequence[str], excluded: Collection[str]
+) -> GroupRule:
+    """Return the smallest group of a community's run, from which some processes are ``excluded``.
+
+    A re-plan needs every member that has declared, as those are the members of the first plan, and
+    the difference between the two totals would be the demand of whoever is missing.
+    """
+    deployment, run = settings.deployment, settings.planning_run
+    if not deployment.daily_inputs_port:
+        return ANY_GROUP
+    members = tuple(
+        tuple(buses.index(bus) for bus in entry.buses)
+        for entry in deployment.process
+        if entry.role == "site" and not is_run_by_operator(entry.node)
+        if entry.node not in excluded
+    )
+    declared_count = len(members) if run and run.replan_from else 0
+    return GroupRule(members, max(deployment.min_group_size, declared_count))
+
+
 def build_sealed_role(settings: Settings, excluded: Collection[str] = ()) -> ProcessRole:
     """Return the protocol and the result readers of this process for one day.
 
@@ -102,6 +125,7 @@ def build_sealed_role(settings: Settings, excluded: Collection[str] = ()) -> Pro
         return _validator_role(settings, inputs, day_config)
     is_site = settings.me.role == "site"
     site_outcomes: list[SiteOutcome] = []
+    group_rule = plan_group_rule(settings, inputs.buses, excluded)
 
     def build(records: Sequence[Any]) -> Machine:
         machine = build_unattested(records)
@@ -113,12 +137,12 @@ def build_sealed_role(settings: Settings, excluded: Collection[str] = ()) -> Pro
 
     def build_unattested(records: Sequence[Any]) -> Machine:
         if not is_site:
-            party = _build_party(settings, day_config, inputs, records)
+            party = _build_party(settings, day_config, inputs, group_rule, records)
             absent = [bus for bus, node in day_config.groups.items() if node in excluded]
             party.absent_buses = frozenset(absent)
             return party if ledger is None else ReportingParty(party, ledger)
         site_records = [record for record in records if not isinstance(record, ClientRecord)]
-        group = _build_sites(settings, day_config, inputs, site_records)
+        group = _build_sites(settings, day_config, inputs, group_rule, site_records)
         if ledger is None:
             return group
         return RecordingSites(settings.node, group, ledger, settings.signer(), records)
@@ -244,7 +268,11 @@ def _timeout_ns(settings: Settings) -> int:
 
 
 def _build_party(
-    settings: Settings, day_config: DayConfig, inputs: SealedInputs, records: Sequence[Any]
+    settings: Settings,
+    day_config: DayConfig,
+    inputs: SealedInputs,
+    group_rule: GroupRule,
+    records: Sequence[Any],
 ) -> TaskRunner:
     signer = settings.signer()
     arguments = assembly.PartyArguments(
@@ -252,6 +280,7 @@ def _build_party(
         pack_public(inputs.public),
         derive_decryption_key(signer).reveal_to(settings.node),
         _timeout_ns(settings),
+        group_rule,
     )
     party_keys = _verify_keys(settings, "party")
     party = assembly.build_party(
@@ -263,7 +292,11 @@ def _build_party(
 
 
 def _build_sites(
-    settings: Settings, day_config: DayConfig, inputs: SealedInputs, records: Sequence[Any]
+    settings: Settings,
+    day_config: DayConfig,
+    inputs: SealedInputs,
+    group_rule: GroupRule,
+    records: Sequence[Any],
 ) -> SiteGroup:
     signer = settings.signer()
     arguments = assembly.SiteArguments(
@@ -273,6 +306,7 @@ def _build_sites(
         {bus: encode_doubles(plan) for bus, plan in inputs.standalone_plans.items()},
         dict.fromkeys(inputs.sites, signer.seed.reveal_to(settings.node)),
         dict.fromkeys(inputs.sites, derive_decryption_key(signer).reveal_to(settings.node)),
+        group_rule=group_rule,
     )
     return assembly.build_sites(settings.node, arguments, records, SystemRandomness(), signer, {})
 

@@ -9,6 +9,7 @@ from veilgrid.deploy.log.messages import LogMessage
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.founding import Founding, check_founding
 from veilgrid.deploy.service.process import Context, Service
+from veilgrid.deploy.service.rules_upgrade import RulesUpgrade
 from veilgrid.deploy.service.status import OFFLINE, WARNING_DELAY_S, ServiceStatus
 from veilgrid.deploy.settings import Settings
 from veilgrid.machine import Computed, Effect, NodeId, TimerFired
@@ -51,6 +52,8 @@ def common_services(context: Context) -> dict[str, Service]:
         services["log"] = _LogService(context.log, context.status)
         if context.settings.me.role in ("operator", "party"):
             services["founding"] = Founding(context)
+        if context.settings.me.role == "party":
+            services["rules"] = RulesUpgrade(context)
     return services | {"directory": _DirectoryService(context)}
 
 

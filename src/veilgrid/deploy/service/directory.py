@@ -16,7 +16,7 @@ from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
 from veilgrid.deploy.daily.store import load_record, run_deployment
 from veilgrid.deploy.log.folder import settings_on
 from veilgrid.deploy.log.port import Log
-from veilgrid.deploy.log.records import is_run_by_operator
+from veilgrid.deploy.log.records import TOPIC_RULES, is_run_by_operator
 from veilgrid.deploy.log.view import LogState, add_days
 from veilgrid.deploy.settings import DeploymentFile, ProcessEntry, Settings
 from veilgrid.deploy.state import DAILY_INPUTS
@@ -24,12 +24,15 @@ from veilgrid.errors import ConfigError, SetupError
 from veilgrid.machine import NodeId
 from veilgrid.mpc.session.threshold import product_degree
 from veilgrid.runtime.transport import Peer
+from veilgrid.signature import is_usable_key
 
 __all__ = ["Directory", "RecordedDay", "is_run_by_operator", "member_buses"]
 
 _KEY: Final = re.compile("[0-9a-f]{64}")
 _BYTES_PER_BUS_MAX: Final = 16_000_000
 """A site's longest message is its input to a bill: 0.1 MB for a month of one meter."""
+FORMER_MEMBER_DAYS: Final = TOPIC_RULES["bill"].days_back
+"""A former member keeps its links for as long as the log can hold a bill that concerns it."""
 
 
 class RecordedDay(NamedTuple):
@@ -135,8 +138,9 @@ class Directory:
         return max(len(buses), 1) * power_kw / 1e3
 
     def verify_key(self, node: str) -> bytes:
-        """Return a process's verification key; it is empty if the process is unknown."""
-        return bytes.fromhex(self.entries[node].verify_key) if node in self.entries else b""
+        """Return a process's verification key; it is empty if it is unknown or unusable."""
+        key = bytes.fromhex(self.entries[node].verify_key) if node in self.entries else b""
+        return key if is_usable_key(key) else b""
 
     def is_site(self, node: str) -> bool:
         """Return whether a process is or recently was a site process."""
@@ -150,7 +154,7 @@ class Directory:
 
     def peers(self) -> list[Peer]:
         """Return the peers: everybody has a link to each party, and each site to the operator."""
-        me = self.settings.me
+        me, lapsed = self.settings.me, self._lapsed_members()
         return [
             Peer(
                 node=NodeId(entry.node),
@@ -164,5 +168,18 @@ class Directory:
             )
             for entry in (self._readers | self.entries).values()
             if entry.node != me.node
+            and entry.node not in lapsed
             and ("party" in (roles := {entry.role, me.role}) or roles == {"operator", "site"})
         ]
+
+    def _lapsed_members(self) -> set[str]:
+        """Return the former members whose last bill can no longer be corrected."""
+        if (state := self._state) is None:
+            return set()
+        oldest = add_days(state.today, -FORMER_MEMBER_DAYS)
+        return {
+            node
+            for node, member in state.members.items()
+            # Who had left before the founding has no real last day in the log.
+            if member.end_day and max(member.end_day, state.founded_day) < oldest
+        }

@@ -25,6 +25,7 @@ from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, PUBLIC_SCENARIO_FOL
 from veilgrid.deploy.service.billing.contracts import MEMBERS_FILE, SHARES_FILE
 from veilgrid.deploy.service.directory import Directory
 from veilgrid.deploy.service.process import Context, Service
+from veilgrid.deploy.service.rules_upgrade import check_supported
 from veilgrid.deploy.settings import INPUTS_FILE, DeploymentFile, ProcessEntry, Settings
 from veilgrid.errors import SetupError, VeilgridError
 from veilgrid.machine import Effect
@@ -155,6 +156,7 @@ def _file_problem(state: LogState, found: Found) -> str:
     """Return why nobody could plan with the files of a founding record; empty if they can."""
     founded = msgspec.structs.replace(state, charters=(Enacted(found.charter, "", 0, ()),))
     try:
+        check_supported(found.charter)
         day_terms(founded, founded.today)
         PublicParametersFile.decode(found.charter.files[PUBLIC_PARAMETERS_FILE], "the charter")
     except (VeilgridError, ValueError, KeyError, ArithmeticError, RecursionError) as error:

@@ -52,6 +52,7 @@ from veilgrid.sealed.stall_watch import FIRST_PROVABLE_ITERATION
 from veilgrid.sealed.task_kinds import (
     BIDS,
     INFEASIBILITY,
+    NO_PLAN,
     RAY,
     SITE_GAP,
     SOLUTION,
@@ -106,6 +107,8 @@ def program_of(
     mailbox = mailboxes[task.number]
     if task.kind == BIDS:
         return lambda mpc: bids_program(mpc, mailbox, shapes)
+    if task.kind == NO_PLAN:
+        return _no_plan_program
     bids, params = mailboxes[schedule.bid_task], schedule.public_parameters
     fixed_buses, absent = list(schedule.fallback_buses), frozenset(schedule.absent)
     pads = OneTimePads(bids, absent, session_of(task.number))
@@ -182,6 +185,11 @@ def program_of(
     return lambda mpc: certificate_program(
         mpc, params, shapes, bids, mailbox, stored_step, reported, pads
     )
+
+
+def _no_plan_program(mpc: Engine) -> MpcCoroutine[dict[str, Any]]:
+    yield from mpc.verify_and_agree()
+    return {}
 
 
 def _submissions(schedule: TaskSchedule, mailboxes: Mapping[int, Mailbox]) -> Submissions:
@@ -263,7 +271,7 @@ def public_values_digest(schedule: TaskSchedule) -> bytes:
     The parties compare them before they share anything, because shares computed from different
     public numbers would leak secrets.
     """
-    if schedule.task.kind == BIDS:
+    if schedule.task.kind in (BIDS, NO_PLAN):
         return schedule.public_parameters.digest
     current = coefficients_digest(schedule.public_parameters, schedule.initial_active_set.unpack())
     if schedule.task.kind == STATE:

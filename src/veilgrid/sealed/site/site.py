@@ -85,6 +85,7 @@ from veilgrid.sealed.task_kinds import (
     CERTIFICATE,
     DONE,
     INFEASIBILITY,
+    NO_PLAN,
     RAY,
     SITE_GAP,
     SOLUTION,
@@ -508,7 +509,7 @@ class SiteGroup:
             if task.iteration == 1:
                 return self._send_solution()
             return [self._proximal_job()]
-        if task.kind == RAY:
+        if task.kind in (RAY, NO_PLAN):
             return []
         if task.kind == INFEASIBILITY:
             sites = [without_costs(site) for site in self._local_sites.problems]
@@ -624,7 +625,8 @@ class SiteGroup:
 
     def _outcome(self) -> SiteOutcome:
         local = self._local_sites
-        if self.schedule.status == ITERATION_LIMIT:  # Every site takes its fallback [sealed 4.11].
+        is_group_too_small = bool(self.schedule.group_rule.problem(self.schedule.excluded))
+        if self.schedule.status == ITERATION_LIMIT or is_group_too_small:  # [sealed 4.11]
             return SiteOutcome({}, {}, {}, {}, {}, self.schedule.outcome())
         return SiteOutcome(
             setpoints=_bytes_by_bus(local.buses, local.setpoints),

@@ -52,7 +52,7 @@ class OperatorBilling(BillingClient):
     def __init__(self, context: Context, archive: BillStore) -> None:
         super().__init__(context, archive)
         self._substation = SubstationMeter(self.context.settings)
-        self._supplies = SupplyMonitor(self.context.settings, self.status)
+        self._supplies = SupplyMonitor(context)
         self._statuses: dict[str, RunStatus] = {}
         self._reconciled: dict[str, int] = {}
         self._owns_archive = False

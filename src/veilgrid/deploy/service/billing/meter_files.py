@@ -14,6 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from veilgrid.deploy.deployment_file import METER_FILES_FOLDER
+from veilgrid.deploy.log.records import meter_key
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
@@ -48,11 +49,14 @@ class FileReadings(NamedTuple):
         Whether the file marks the reading as an estimate.
     is_metered : (import or feed-in,)
         Whether any file has that direction. Otherwise it is zero beside the other's readings.
+    origins
+        Each file from which readings have been taken, with its own name of the meter.
     """
 
     kwh: Floats
     is_substitute: NDArray[np.bool_]
     is_metered: NDArray[np.bool_]
+    origins: set[tuple[Path, str]]
 
 
 class _Stamp(NamedTuple):
@@ -134,36 +138,39 @@ class MeterFiles:
     ) -> dict[str, FileReadings]:
         """Return the readings of those named meters that the files have in a horizon.
 
-        In a file that lacks a name, the meter of its name in ``fallbacks`` counts. ``diagnostics``
-        receives the errors of a file, which is then left out, and warnings of other meters and of
-        replaced readings.
+        The names in ``fallbacks`` are metering points. In a file that lacks one, the meter of its
+        name in ``fallbacks`` counts. ``diagnostics`` receives the errors of a file, which is then
+        left out, and warnings of other meters and of replaced readings.
         """
         fallbacks = fallbacks or {}
+        # The reader gives a known name to any meter that looks like it, also with other letters.
+        known = [name for name in names if name.isascii() or name not in fallbacks]
         start_s = horizon.local_time(0).timestamp()
         readings: dict[str, FileReadings] = {}
         for path, survey in self._files():
             if survey.end_s <= start_s or survey.start_s >= start_s + 60 * horizon.minutes:
                 continue
             try:
-                data = self._read(path, diagnostics, horizon, [*names, *fallbacks.values()])
+                data = self._read(path, diagnostics, horizon, [*known, *fallbacks.values()])
             except InputError as error:
                 diagnostics.errors += error.findings
                 continue
-            found = {n: data.find(n) or data.find(fallbacks.get(n, n)) for n in names}
+            found = {name: _find(data, name, fallbacks.get(name)) for name in names}
             meters = {name: meter for name, meter in found.items() if meter}
             _warn_of_other_meters(path, data, meters.values(), diagnostics)
             replaced = []
             for name, meter in meters.items():
                 shape = 2, horizon.interval_count
                 empty = FileReadings(
-                    np.full(shape, np.nan), np.zeros(shape, bool), np.zeros(2, bool)
+                    np.full(shape, np.nan), np.zeros(shape, bool), np.zeros(2, bool), set()
                 )
                 rows = sorted({row for direction in meter.directions for row in _ROWS[direction]})
                 replaced += [name] * _overwrite(readings.setdefault(name, empty), meter, rows)
+                readings[name].origins.add((path, meter.name))
             if replaced:
                 problem = f"replaces readings of {format_names(replaced)} in older files"
                 diagnostics.add_warning(path.name, problem)
-        for kwh, _, is_metered in readings.values():
+        for kwh, _, is_metered, _ in readings.values():
             if is_metered.sum() == 1:  # The meter counts in one direction only.
                 kwh[~is_metered] = 0.0 * kwh[is_metered]
         return {name: meter for name, meter in readings.items() if not np.isnan(meter.kwh).all()}
@@ -226,6 +233,23 @@ class MeterFiles:
 
     def _name_of(self, path: Path) -> str:
         return path.relative_to(self._folder).as_posix()
+
+
+def _find(data: MeterData, name: str, fallback: str | None) -> Meter | None:
+    """Return the meter of a name, which is a metering point if it has a fallback.
+
+    A metering point is compared as the log compares it, so that the log's rule that no two members
+    have the same one also holds for the files.
+    """
+    if fallback is None or name in data.meters:
+        return data.find(name)
+    key = meter_key(name)
+    matches = [
+        meter
+        for meter in data.meters.values()
+        if key and key in map(meter_key, (meter.name, *meter.aliases))
+    ]
+    return matches[0] if len(matches) == 1 else data.find(fallback)
 
 
 def _overwrite(target: FileReadings, meter: Meter, rows: list[int]) -> bool:

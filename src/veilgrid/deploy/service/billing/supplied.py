@@ -1,7 +1,7 @@
 """Billing with the readings that the operator *supplies* from the grid operator's files.
 
 Whoever chooses the input of one account can probe the other members' readings through their totals
-in each slot, and nobody can check that a file is the grid operator's. Three rules follow.
+in each slot, and nobody can check that a file is the grid operator's. Four rules follow.
 
 1. A member's readings of a period are either all supplied or all its own. If its own readings
    filled the gaps of a file, its totals would reveal them.
@@ -9,12 +9,13 @@ in each slot, and nobody can check that a file is the grid operator's. Three rul
    of all such members, so that the run has no secret input. The parties enforce that, unless the
    charter sets ``partial_meter_files``.
 3. Each statement comes with the supplied readings from which it was computed.
+4. A meter's readings go to one account at a time, and only to one that the operator can vouch for.
 """
 
 import csv
 import io
 import math
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -22,7 +23,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from veilgrid.billing.readings import fill_gaps
-from veilgrid.billing.terms import BillingTerms
+from veilgrid.billing.terms import BillingTerms, Connection
 from veilgrid.billing.totals import MICRO, MeterSeries
 from veilgrid.deploy.deployment_file import METER_FILES_FOLDER
 from veilgrid.deploy.service.billing.bill_messages import BillJob, SuppliedMeter
@@ -69,11 +70,16 @@ class Supply:
         return [warning for warning in self.warnings if isinstance(warning, UnusedReadings)]
 
 
-def plan_supply(job: BillJob, files: MeterFiles, billed: Mapping[str, SuppliedMeter]) -> Supply:
+def plan_supply(
+    job: BillJob,
+    files: MeterFiles,
+    billed: Mapping[str, SuppliedMeter],
+    strangers: Collection[str] = (),
+) -> Supply:
     """Decide whose readings of a period come from the files.
 
     ``billed`` are the supplied readings of the bill in force. They stay until a file replaces them,
-    so that removing an old file changes no bill.
+    so that removing an old file changes no bill. The site processes in ``strangers`` get nothing.
 
     Raises
     ------
@@ -85,12 +91,15 @@ def plan_supply(job: BillJob, files: MeterFiles, billed: Mapping[str, SuppliedMe
     names = {c: job.metering_point(c) or job.meter_name(c) for c in connections}
     fallbacks = {name: job.meter_name(c) for c, name in names.items() if job.metering_point(c)}
     read = files.read(terms.horizon, dict.fromkeys(names.values()), diagnostics, fallbacks)
+    own_readings = _assign(
+        job, {c: read.get(names[c]) for c in connections}, strangers, diagnostics
+    )
     meters: dict[str, dict[str, SuppliedMeter]] = {}
     unbilled: dict[str, NDArray[np.bool_]] = {}
     coverage: dict[str, float] = {}
     for connection, is_billed in zip(connections, terms.connection_mask(), strict=True):
         member, name = terms.members[connection.member].name, names[connection]
-        meter = _merge(billed.get(connection.name), read.get(name), is_billed)
+        meter = _merge(billed.get(connection.name), own_readings.get(connection), is_billed)
         is_known = ~_gaps(meter)[is_billed]
         coverage[member] = min(coverage.get(member, 1.0), float(is_known.mean()))
         if is_known.any():
@@ -122,6 +131,43 @@ def plan_supply(job: BillJob, files: MeterFiles, billed: Mapping[str, SuppliedMe
         chosen = [member for member in chosen if is_run_by_operator(job.accounts[member].node)]
     used = {name: meter for member in chosen for name, meter in meters[member].items()}
     return Supply(tuple(chosen), used, spare, used != billed, tuple(diagnostics.warnings))
+
+
+def _assign(
+    job: BillJob,
+    found: Mapping[Connection, FileReadings | None],
+    strangers: Collection[str],
+    diagnostics: Diagnostics,
+) -> dict[Connection, FileReadings]:
+    """Return the readings of each connection that may have them, by rule 4."""
+    terms = job.terms
+    masks = dict(zip(terms.connections(), terms.connection_mask(), strict=True))
+    readings = {connection: own for connection, own in found.items() if own is not None}
+    unvouched = [c for c in readings if job.account_of(c).node in strangers]
+    _warn_of_unused(
+        [terms.members[c.member].name for c in unvouched],
+        "the operator has not approved their admission",
+        "remove such a member, and invite it under a new name if it is genuine",
+        diagnostics,
+    )
+    readings = {c: own for c, own in readings.items() if c not in unvouched}
+    contested = [
+        connection
+        for connection, own in readings.items()
+        if any(
+            other != connection
+            and not own.origins.isdisjoint(theirs.origins)
+            and (masks[connection] & masks[other]).any()
+            for other, theirs in readings.items()
+        )
+    ]
+    _warn_of_unused(
+        [terms.members[c.member].name for c in contested],
+        "their meters are one and the same in a file",
+        "remove the member whose metering point is wrong, or give each meter one name in the file",
+        diagnostics,
+    )
+    return {c: own for c, own in readings.items() if c not in contested}
 
 
 def energies_kwh(meter: SuppliedMeter) -> Floats:

@@ -3,12 +3,12 @@
 import logging
 from collections.abc import Mapping, Sequence
 
+from veilgrid.deploy.log.approvals import is_vouched_for
 from veilgrid.deploy.service.billing.bill_messages import BillJob, SuppliedMeter
 from veilgrid.deploy.service.billing.meter_files import MeterFiles
 from veilgrid.deploy.service.billing.periods import Period
 from veilgrid.deploy.service.billing.supplied import Supply, plan_supply
-from veilgrid.deploy.service.status import ServiceStatus
-from veilgrid.deploy.settings import Settings
+from veilgrid.deploy.service.process import Context
 from veilgrid.deploy.state import SUPPLIED_READINGS
 from veilgrid.errors import InputError
 from veilgrid.tables.reader import format_names
@@ -19,8 +19,11 @@ _log = logging.getLogger("veilgrid.node")
 class SupplyMonitor:
     """Plans the supply of each period again whenever the files change."""
 
-    def __init__(self, settings: Settings, status: ServiceStatus) -> None:
-        self._state, self._status = settings.state, status
+    def __init__(self, context: Context) -> None:
+        settings = context.settings
+        self._state = settings.state
+        self._status = context.status
+        self._community_log = context.log
         self._files = MeterFiles(settings, settings.deployment.zone)
         self._planned: dict[str, tuple[int, Supply | InputError]] = {}
         self._logged_version = 0
@@ -67,8 +70,12 @@ class SupplyMonitor:
             raise InputError(errors)
         if label not in self._planned or self._planned[label][0] != files.version:
             billed = self._state.load(SUPPLIED_READINGS, dict[str, SuppliedMeter], label)
+            nodes = {account.node for account in job.accounts.values()}
+            log = self._community_log.state
+            strangers = [node for node in nodes if not is_vouched_for(log, node)]
             try:
-                self._planned[label] = files.version, plan_supply(job, files, billed or {})
+                supply = plan_supply(job, files, billed or {}, strangers)
+                self._planned[label] = files.version, supply
             except InputError as error:
                 self._planned[label] = files.version, error
         if isinstance(result := self._planned[label][1], InputError):
