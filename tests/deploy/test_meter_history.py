@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
+from veilgrid.billing.terms import BillingTerms, Member
 from veilgrid.deploy.devices.readings import (
     GRID,
     Sample,
@@ -16,9 +17,12 @@ from veilgrid.deploy.devices.readings import (
     range_problem,
     reading_owner,
 )
+from veilgrid.deploy.service.billing.bill_messages import Account, BillJob
+from veilgrid.deploy.service.billing.site_readings import load_local_readings
 from veilgrid.deploy.service.meters import GRID_TABLE, INTERPOLATED_TABLE, MeterHistory
 from veilgrid.deploy.state import MemoryDisk, StateError, StateStore
 from veilgrid.grid.horizon import Horizon
+from veilgrid.tables.diagnostics import Diagnostics
 
 START = datetime(2026, 5, 4, 22, tzinfo=UTC)
 START_S = START.timestamp()
@@ -71,6 +75,52 @@ def test_powers_and_counters_give_the_energy_at_any_period(period_s: int) -> Non
     assert by_counter == pytest.approx(TRUE_KW, abs=0.002)
 
 
+def submitted_kwh(disk: MemoryDisk, folder: Path) -> tuple[float, float, int]:
+    """Return the import, the export and the estimated intervals that a site submits for a bill."""
+    state = StateStore(Path("state"), disk)
+    settings = SimpleNamespace(state=state, node="home-site", owner_folder=folder)
+    terms = BillingTerms(
+        community="street",
+        horizon=HORIZON,
+        members=(Member("home", 1.0, 0, 16),),
+        buy=(0.3,) * 16,
+        sell=(0.08,) * 16,
+        key="pro-rata",
+        currency="EUR",
+        community_price=0.12,
+        separate_directions=True,
+    )
+    job = BillJob(terms=terms, accounts={"home": Account("home-site", "home")})
+    series = load_local_readings(settings, job, Diagnostics())["home"]
+    drawn, fed_in = series.directions(is_separate=True)
+    return drawn.sum() / 1e6, fed_in.sum() / 1e6, series.estimated_intervals
+
+
+@pytest.mark.parametrize("source", ["counters", "power", "counters and a wrong power"])
+def test_import_and_export_within_an_interval_are_both_billed(disk, tmp_path, source) -> None:
+    kw = np.where(SECONDS % 900 < 300, 6.0, -1.8)  # Each interval has 0.5 kWh in, and 0.3 out.
+    run = []
+    if "power" in source:
+        run += samples("grid_kw", kw if source == "power" else 2.0 * kw, 60)
+    if "counters" in source:
+        for key, part_kw in (("import_kwh", kw.clip(min=0.0)), ("export_kwh", -kw.clip(max=0.0))):
+            run += samples(key, (np.cumsum(part_kw) - part_kw) / 3600, 60)
+    assert recorded_kw(disk, run) == pytest.approx(0.8)
+    assert submitted_kwh(disk, tmp_path) == pytest.approx((16 * 0.5, 16 * 0.3, 0))
+
+
+def test_stored_counters_give_both_directions_and_a_stored_power_its_sign(disk, tmp_path) -> None:
+    """These are the series of releases that recorded only the net of a sampled power."""
+    for day, first_s, stored_mw in (
+        ("2026-05-04", START_S, {"import_kwh home": 0.002, "export_kwh home": 0.0005}),
+        ("2026-05-05", START_S + 7200, {"grid_mw home": -0.003}),
+    ):
+        starts = [str(int(first_s) + 300 * index) for index in range(24)]
+        bins = {name: dict.fromkeys(starts, (300 * mw, 300.0)) for name, mw in stored_mw.items()}
+        disk.files[f"meters/{day}.json"] = json.dumps(bins).encode()
+    assert submitted_kwh(disk, tmp_path) == pytest.approx((4.0, 1.0 + 6.0, 0))
+
+
 def test_counters_may_report_only_their_changes(disk: MemoryDisk) -> None:
     changes, last = [], {}
     for sample in counter_samples(60):
@@ -91,6 +141,7 @@ def test_counters_keep_the_energy_of_an_outage_and_mark_it(disk: MemoryDisk) -> 
     assert recorded_kw(disk, before, after).sum() == pytest.approx(TRUE_KW.sum(), abs=0.01)
     marks = open_history(disk).means(HORIZON, 0.9)[INTERPOLATED_TABLE, "home"]
     assert marks.tolist() == [0] * 4 + [1] * 8 + [0] * 4
+    assert submitted_kwh(disk, Path("no-files"))[2] == 8
 
 
 def test_a_power_is_not_held_through_an_outage(disk: MemoryDisk) -> None:

@@ -640,10 +640,16 @@ class Street:
     ) -> dict[str, float]:
         """Return the totals of `bill` for a day's meters, which are by default the homes'."""
         hours = list(self.hours(number))
+        counted_kwh = {}  # Counters show both directions of an hour, and the files only its net.
         if net_kwh is None:
             net_kwh = {home.bus: home.metered_kwh[hours] for home in self.homes.values()}
+            counted_kwh = {BUSES[name]: self.homes[name].drawn_kwh[hours] for name in self.counted}
         times = pd.DatetimeIndex([self.recorded.horizon.local_time(hour) for hour in hours])
-        readings = pd.DataFrame({bus: net_kwh[bus] for bus in self.billed_costs(number)}, times)
+        readings = pd.DataFrame(index=times)
+        for bus in self.billed_costs(number):
+            drawn_kwh = np.maximum(net_kwh[bus], counted_kwh.get(bus, 0.0))
+            readings[f"{bus} import"] = drawn_kwh
+            readings[f"{bus} export"] = drawn_kwh - net_kwh[bus]
         prices = {"buy": self.recorded.buy[hours], "sell": self.recorded.sell[hours]}
         tariff = pd.DataFrame({f"{key} [EUR/kWh]": p / 1e3 for key, p in prices.items()}, times)
         result = bill(readings, tariff, community_price="dynamic", unit="kWh")

@@ -116,6 +116,7 @@ class Home:
     def __init__(self, street: Scenario, bus: str) -> None:
         self._street, self.bus = street, bus
         self.metered_kwh = np.zeros(street.horizon.interval_count)
+        self.drawn_kwh = np.zeros(street.horizon.interval_count)
         self.counters_kwh = np.array([1000.0, 500.0])
         self._hours = range(0)
         self.household: Household | None = None
@@ -135,7 +136,10 @@ class Home:
     def advance(self, until_s: float) -> None:
         household = self.household
         before = np.array([household._imported_kwh, household._exported_kwh])
+        hour = self._hours.start + len(household.net_kw)
         household.advance(until_s)
+        if drawn_kwh := household._imported_kwh - before[0]:
+            self.drawn_kwh[hour] += drawn_kwh
         self.counters_kwh += np.array([household._imported_kwh, household._exported_kwh]) - before
         net_kw = household.net_kw
         self.metered_kwh[self._hours.start :][: len(net_kw)] = net_kw

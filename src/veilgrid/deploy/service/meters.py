@@ -18,6 +18,7 @@ from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.state import METER_COUNTERS, METER_HISTORY, StateError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
+from veilgrid.scenario.meters.model import Meter, Quality
 
 GRID_TABLE: Final = "grid_mw"
 """The table of a site's net demand. Load and available generation are named as in a scenario."""
@@ -35,6 +36,10 @@ HOLD_S: Final = 1020.0
 
 A period's history is therefore complete only this long after its end.
 """
+_INTERPOLATED_MAX: Final = 0.1
+"""An interval counts as estimated if the counters were silent for more than this fraction of it."""
+_IMPORT_TABLE: Final = "grid_import_mw"
+"""The positive part of the sampled grid power. Files of earlier releases lack it."""
 _LOAD_TABLE, _AVAILABLE_TABLE = "load_p_mw", "available_mw"
 _POTENTIAL_TABLE, _PLANNED_TABLE = "potential_mw", "planned"
 """The reported available generation, and the time in which a plan has had a device."""
@@ -96,6 +101,9 @@ class MeterHistory:
                 elif table := _SAMPLED_TABLES.get(sample.key):
                     name = sample.device if table == ENERGY_TABLE else column
                     self._add_sampled(f"{table} {name}", sample)
+                    if table == GRID_TABLE:
+                        drawn = sample._replace(value=max(sample.value, 0.0))
+                        self._add_sampled(f"{_IMPORT_TABLE} {name}", drawn)
                 for device in planned if sample.device == GRID else ():
                     series = f"{_PLANNED_TABLE} {bus}{_SEPARATOR}{device}"
                     self._add_sampled(series, sample._replace(value=0.0))
@@ -203,15 +211,32 @@ class MeterHistory:
         means = {key: _mean(total, coverage * length_s) for key, total in totals.items()}
         for table, counters in _COUNTER_TABLES.items():
             for column in {column for counter, column in totals if counter in counters}:
-                pair = [totals.get((counter, column)) for counter in counters]
-                sampled = means.get((table, column))
-                means[table, column] = _net_power(pair, sampled, coverage, length_s)
+                positive, negative = _directions(totals, table, column, coverage, length_s)
+                means[table, column] = positive - negative
         for (table, column), total in totals.items():
-            if table in _OPPOSITE:
+            if table in _OPPOSITE or table == _IMPORT_TABLE:
                 del means[table, column]
             elif table == INTERPOLATED_TABLE:
                 means[table, column] = np.minimum(total[:, 1] / length_s, 1.0)
         return _with_loads(means, _DAY_S // length_s)
+
+    def grid_meters(self, horizon: Horizon, coverage: float) -> dict[str, Meter]:
+        """Return each site's import and export by bus, as the reader of meter files gives them.
+
+        An interval is missing if less than the fraction ``coverage`` of it has been recorded.
+        """
+        length_s = 60 * horizon.interval_minutes
+        totals = self._totals(horizon)
+        tables = (GRID_TABLE, *_COUNTER_TABLES[GRID_TABLE])
+        meters = {}
+        for bus in {column for table, column in totals if table in tables}:
+            kwh = 1e3 * horizon.hours * _directions(totals, GRID_TABLE, bus, coverage, length_s)
+            quality = np.full(horizon.interval_count, Quality.MEASURED, np.uint8)
+            if (silent := totals.get((INTERPOLATED_TABLE, bus))) is not None:
+                quality[silent[:, 1] > _INTERPOLATED_MAX * length_s] = Quality.ESTIMATED
+            quality[np.isnan(kwh[0])] = Quality.MISSING
+            meters[bus] = Meter(name=bus, import_kwh=kwh[0], export_kwh=kwh[1], quality=quality)
+        return meters
 
     def _totals(self, horizon: Horizon) -> dict[tuple[str, str], Floats]:
         """Return the integral and the seconds covered, (interval, 2), by table and column."""
@@ -238,21 +263,27 @@ def _mean(total: Floats, seconds_min: float) -> Floats:
     return np.asarray(total[:, 0] / np.where(is_covered, total[:, 1], np.nan))
 
 
-def _net_power(
-    counters: list[Floats | None], sampled: Floats | None, coverage: float, length_s: int
+def _directions(
+    totals: dict[tuple[str, str], Floats], table: str, column: str, coverage: float, length_s: int
 ) -> Floats:
-    """Return the power from a pair of counters, and from sampled powers where one is missing.
+    """Return the mean power in each direction, (2, interval); both are NaN in a gap.
 
+    They come from a pair of counters, and from sampled powers where one of these is missing.
     Without sampled powers, a counter that is absent or silent has not advanced.
     """
-    totals = np.array(np.broadcast_arrays(*(0.0 if one is None else one for one in counters)))
-    directions = np.array([_mean(total, coverage * length_s) for total in totals])
-    is_missing = np.isnan(directions)
-    directions = np.where(is_missing, totals[:, :, 0] / length_s, directions)
-    net = np.where(is_missing.all(axis=0), np.nan, directions[0] - directions[1])
-    if sampled is None:
-        return net
-    return np.where(is_missing.any(axis=0) & np.isfinite(sampled), sampled, net)
+    nothing = np.zeros_like(next(iter(totals.values())))
+    seconds_min = coverage * length_s
+    counters = np.array([totals.get((key, column), nothing) for key in _COUNTER_TABLES[table]])
+    counted = np.array([_mean(total, seconds_min) for total in counters])
+    is_missing = np.isnan(counted)
+    counted = np.where(is_missing, counters[:, :, 0] / length_s, counted)
+    counted[:, is_missing.all(axis=0)] = np.nan
+    net = _mean(totals.get((table, column), nothing), seconds_min)
+    positive = np.maximum(net, 0.0)
+    # Where only the net power was recorded, its sign is all that is known of the directions.
+    positive = np.fmax(positive, _mean(totals.get((_IMPORT_TABLE, column), nothing), seconds_min))
+    is_sampled = is_missing.any(axis=0) & np.isfinite(net)
+    return np.where(is_sampled, [positive, positive - net], counted)
 
 
 def _with_loads(

@@ -139,9 +139,9 @@ class SiteBilling(BillingClient):
         job, supplied = collected.bill.job, collected.supplied_meters()
         own = read_own_meters(self.context.settings, job, Diagnostics()) if supplied else {}
         for name in sorted(own.keys() & supplied.keys()):
-            net_kwh, supplied_kwh = (
-                kwh[0] - kwh[1] for kwh in (own[name].kwh, energies_kwh(supplied[name]))
-            )
+            net_kwh = own[name].net_kwh
+            drawn_kwh, fed_in_kwh = energies_kwh(supplied[name])
+            supplied_kwh = drawn_kwh - fed_in_kwh
             deviation_kwh = np.abs(net_kwh - supplied_kwh)
             total_kwh = np.abs(net_kwh)[~np.isnan(deviation_kwh)].sum()
             if np.nansum(deviation_kwh) > _DEVIATION_MAX * max(total_kwh, 1.0):

@@ -1,13 +1,13 @@
 """A site process's own readings of a billing period: its daily files and its recorded history."""
 
+import dataclasses
 from collections.abc import Collection
 from datetime import date
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 import numpy as np
 from msgspec.structs import replace
-from numpy.typing import NDArray
 
 from veilgrid.billing.program import is_within_range
 from veilgrid.billing.terms import Member
@@ -16,11 +16,10 @@ from veilgrid.deploy.service.billing.bill_messages import BillJob
 from veilgrid.deploy.service.billing.periods import day_horizons, interval_at
 from veilgrid.deploy.service.billing.supplied import fill_directions
 from veilgrid.deploy.service.flexibility.site import shifted_kwh
-from veilgrid.deploy.service.meters import GRID_TABLE, INTERPOLATED_TABLE, MeterHistory
+from veilgrid.deploy.service.meters import MeterHistory
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
-from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.for_date import is_readings_file
 from veilgrid.scenario.meters.model import Meter, MeterOptions, Quality
@@ -29,15 +28,6 @@ from veilgrid.tables.reader import Diagnostics
 
 _COVERAGE_MIN: Final = 0.9
 """Live readings must cover this fraction of an interval for it to be billed from them."""
-_INTERPOLATED_MAX: Final = 0.1
-"""An interval counts as estimated if the counters were silent for more than this fraction of it."""
-
-
-class OwnReadings(NamedTuple):
-    """A meter's import and feed-in (2, interval) with NaN in gaps, and which are estimates."""
-
-    kwh: Floats
-    is_estimate: NDArray[np.bool_]
 
 
 def load_local_readings(
@@ -53,7 +43,9 @@ def load_local_readings(
     for connection, is_billed in zip(terms.connections(), terms.connection_mask(), strict=True):
         if connection.name not in own:
             continue
-        readings_kwh, is_estimate = own[connection.name]
+        meter = own[connection.name]
+        readings_kwh = np.array([meter.import_kwh, meter.export_kwh])
+        is_estimate = meter.quality == Quality.ESTIMATED
         filled = fill_directions(terms, readings_kwh, is_estimate, is_billed)
         power_kw = min(job.account_of(connection).power_kw or np.inf, terms.power_max_kw)
         if filled is not None and not is_within_range(terms, filled, power_kw):
@@ -96,15 +88,15 @@ def _shifted(settings: Settings, job: BillJob, member: Member) -> float:
 
 def read_own_meters(
     settings: Settings, job: BillJob, diagnostics: Diagnostics
-) -> dict[str, OwnReadings]:
+) -> dict[str, Meter]:
     """Return the readings of this process's members by connection.
 
     A day's file takes precedence over the recorded live readings. An invalid file is left out, and
     its errors are added to ``diagnostics``.
     """
     terms, count = job.terms, job.terms.horizon.interval_count
-    recorded = MeterHistory(settings).means(terms.horizon, _COVERAGE_MIN)
-    readings, names = dict[str, OwnReadings](), dict[str, list[str]]()
+    recorded = MeterHistory(settings).grid_meters(terms.horizon, _COVERAGE_MIN)
+    readings, names = dict[str, Meter](), dict[str, list[str]]()
     for connection in terms.connections():
         member = terms.members[connection.member].name
         if (account := job.accounts[member]).node != settings.node:
@@ -114,13 +106,7 @@ def read_own_meters(
         names[connection.name] = [
             *filter(None, (job.meter_name(connection), job.metering_point(connection), bus))
         ]
-        net_kwh = (
-            recorded.get((GRID_TABLE, bus), np.full(count, np.nan)) * 1e3 * terms.horizon.hours
-        )
-        interpolated = recorded.get((INTERPOLATED_TABLE, bus), np.zeros(count))
-        readings[connection.name] = OwnReadings(
-            np.maximum([net_kwh, -net_kwh], 0.0), interpolated > _INTERPOLATED_MAX
-        )
+        readings[connection.name] = recorded.get(bus) or _without_readings(connection.name, count)
     for day, horizon in day_horizons(terms.horizon).items():
         start = interval_at(terms.horizon, horizon)
         try:
@@ -130,10 +116,24 @@ def read_own_meters(
                 diagnostics.add_error(f"{day}/{finding.where}", finding.problem, finding.advice)
             continue
         for name, meter in meters.items():
-            known = np.flatnonzero(meter.quality != Quality.MISSING)
-            readings[name].kwh[:, start + known] = meter.import_kwh[known], meter.export_kwh[known]
-            readings[name].is_estimate[start + known] = meter.quality[known] == Quality.ESTIMATED
+            readings[name] = _overlaid(readings[name], meter, start)
     return readings
+
+
+def _without_readings(name: str, count: int) -> Meter:
+    missing = np.full(count, np.nan)
+    quality = np.full(count, Quality.MISSING, np.uint8)
+    return Meter(name=name, import_kwh=missing, export_kwh=missing, quality=quality)
+
+
+def _overlaid(period: Meter, day: Meter, start: int) -> Meter:
+    """Return a period's meter with the readings of a day that begins at the interval ``start``."""
+    known = np.flatnonzero(day.quality != Quality.MISSING)
+    arrays = {}
+    for field in ("import_kwh", "export_kwh", "quality"):
+        arrays[field] = getattr(period, field).copy()
+        arrays[field][start + known] = getattr(day, field)[known]
+    return dataclasses.replace(period, **arrays)
 
 
 def _reading_files(settings: Settings, day: date) -> list[Path]:
