@@ -8,8 +8,11 @@ import os
 import ssl
 import time
 from collections.abc import Iterator
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from email.utils import formatdate
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
@@ -18,7 +21,7 @@ import pytest
 
 from veilgrid.deploy.daily import price_feeds
 from veilgrid.deploy.daily.calendar import horizon_on
-from veilgrid.deploy.daily.openadr import Ven, event_rates
+from veilgrid.deploy.daily.openadr import Ven, event_limits, event_rates, shortfall_reports
 from veilgrid.deploy.daily.sources import (
     InputsFile,
     Source,
@@ -26,8 +29,10 @@ from veilgrid.deploy.daily.sources import (
     read_source,
     take_reading,
     vat_warnings,
+    with_period,
 )
 from veilgrid.deploy.node.health import PlainHandler, ThreadServer
+from veilgrid.deploy.service.flexibility.openadr import OpenAdrServer
 from veilgrid.scenario.folders import open_scenario
 
 TYPICAL = open_scenario("six-bus")
@@ -104,7 +109,47 @@ def entsoe_series(auction: int, offset: float) -> str:
     )
 
 
+def octopus_rate(start: datetime, price: float, **more: Any) -> dict[str, Any]:
+    span = (f"{time:%Y-%m-%dT%H:%M:%SZ}" for time in (start, start + timedelta(minutes=30)))
+    prices = {"value_exc_vat": price / 10, "value_inc_vat": 1.05 * price / 10}
+    return dict(zip(("valid_from", "valid_to"), span, strict=True)) | prices | more
+
+
+def energi_data(*areas: str) -> dict[str, Any]:
+    """Return the newest record first. Only the first area has the ``PRICES``, in EUR."""
+    records = [
+        {
+            "TimeUTC": f"{START + timedelta(minutes=15 * k):%Y-%m-%dT%H:%M:%S}",
+            "PriceArea": area,
+            "DayAheadPriceEUR": PRICES[k // 4] + 50 * number,
+            "DayAheadPriceDKK": 7.5 * (PRICES[k // 4] + 50 * number),
+        }
+        for k in reversed(range(92))
+        for number, area in enumerate(areas)
+    ]
+    return {"total": len(records), "dataset": "DayAheadPrices", "records": records}
+
+
+START = TIMES[0].astimezone(UTC)
+# The fields of aWATTar, Energi Data Service and Octopus are those that evcc 0.313.2 reads.
 FORMS = {
+    "awattar": {
+        "object": "list",
+        "data": [
+            {"start_timestamp": round(1e3 * TIMES[k].timestamp()), "marketprice": price}
+            | {"end_timestamp": round(1e3 * TIMES[k + 1].timestamp()), "unit": "Eur/MWh"}
+            for k, price in enumerate(PRICES)
+        ],
+    },
+    "energi-data-service": energi_data("DK1"),
+    "octopus": {
+        "count": 46,
+        "next": None,
+        "results": [
+            octopus_rate(START + timedelta(minutes=30 * k), PRICES[k // 2], payment_method=None)
+            for k in reversed(range(46))
+        ],
+    },
     "evcc": {"rates": rates(1000)},
     "evcc-wrapped": {"result": {"rates": rates(1000)}},
     "nordpool": {
@@ -132,10 +177,44 @@ def test_every_form_gives_the_same_23_prices(server: Server, form: str, tmp_path
     (tmp_path / "token").write_text("secret\n")
     url = f"{server.url}/prices?from={{period_start}}&to={{end}}"
     source = Source(source=url, token_file="token", factor=2.0, surcharge_per_kwh=0.1)  # noqa: S106
-    prices = read_source(source, "buy", tmp_path, TYPICAL, HORIZON)
+    typical = replace(TYPICAL, currency="GBP") if form == "octopus" else TYPICAL
+    prices = read_source(source, "buy", tmp_path, typical, HORIZON)
     assert prices == pytest.approx(2 * np.array(PRICES) + 100)
     query = {"from": "202603282300", "to": "2026-03-29T22:00Z"}
     assert server.exchanges[-1][2:4] == (query, "Bearer secret")
+
+
+def test_energi_data_service_gives_the_chosen_area_in_kroner(server: Server, tmp_path: Path):
+    server.pages["/prices"] = energi_data("DK2", "DK1")
+    source, danish = Source(source=f"{server.url}/prices", area="DK2"), {"currency": "DKK"}
+    prices = read_source(source, "buy", tmp_path, replace(TYPICAL, **danish), HORIZON)
+    assert prices == pytest.approx(7.5 * np.array(PRICES))
+
+
+def test_an_octopus_rate_may_have_no_end(server: Server, tmp_path: Path) -> None:
+    server.pages["/prices"] = {"results": [octopus_rate(START, 250.0, valid_to=None)]}
+    source, british = Source(source=f"{server.url}/prices"), replace(TYPICAL, currency="GBP")
+    assert read_source(source, "buy", tmp_path, british, HORIZON) == pytest.approx([250.0] * 23)
+
+
+@pytest.mark.parametrize(
+    ("url", "added"),
+    [
+        ("https://api.awattar.at/v1/marketdata", "?start=1774738800000&end=1774821600000"),
+        ("https://api.awattar.de/v1/marketdata?start=1", ""),
+        (
+            "https://api.octopus.energy/v1/products/P/electricity-tariffs/T/standard-unit-rates/",
+            "?period_from=2026-03-28T23%3A00%3A00Z&period_to=2026-03-29T22%3A00%3A00Z",
+        ),
+        (
+            'https://api.energidataservice.dk/dataset/DayAheadPrices?filter={"PriceArea":["DK1"]}',
+            "&start=2026-03-29T00%3A00&end=2026-03-30T00%3A00&limit=0",
+        ),
+        ("https://prices.example.org/today", ""),
+    ],
+)
+def test_the_url_of_a_known_service_gets_the_day(url: str, added: str) -> None:
+    assert with_period(url, HORIZON) == url + added
 
 
 def test_a_table_is_a_source_and_old_prices_are_gaps(tmp_path: Path) -> None:
@@ -169,6 +248,13 @@ def test_a_table_is_a_source_and_old_prices_are_gaps(tmp_path: Path) -> None:
         ([{"start": "2026-03-29T00:00", "end": "2026-03-29T01:00", "value": 1}], "no UTC offset"),
         ({"attributes": {"raw_today": rates(1)}}, "unit '' is unknown"),
         ({"other": 1}, "not in the format"),
+        (FORMS["octopus"], "are in GBP, but the community uses EUR"),
+        ({"attributes": {"raw_today": rates(1), "unit_of_measurement": "öre/kWh"}}, "are in SEK"),
+        (
+            {"results": [octopus_rate(START, 1, payment_method=name) for name in ("A", "B")]},
+            "depend on the payment method",
+        ),
+        (energi_data("DK2", "DK1"), "set area to one of the price areas: DK1, DK2"),
         ("<A><Reason><text>No matching data</text></Reason></A>", "No matching data"),
         (f"<A>{entsoe_series(2, 0)}</A>", r"another auction \(sequence 2\)"),
         ({"attributes": {"unit_of_measurement": "EUR/kWh"}}, "set nordpool_entry"),
@@ -394,11 +480,12 @@ def test_periods_without_prices_count_towards_the_limit(monkeypatch) -> None:
 def test_only_the_repeats_of_an_event_within_the_span_are_expanded() -> None:
     start_s = HORIZON.local_time(0).timestamp() + 3600 * 50_000
     repeating = event("repeating", "PRICE", 0, [0.1, 0.2], duration="P9999Y")
-    ((rates, _),) = event_rates([repeating], "PRICE", start_s, start_s + 86_400)
-    assert len(rates) == 2 + 24
-    assert rates[2] == (start_s, start_s + 3600, 0.1)
+    arguments = "PRICE", start_s, start_s + 86_400, lambda rates, _unit: rates, pytest.fail
+    rates = event_rates([repeating], *arguments)
+    assert len(rates) == 24
+    assert rates[0] == (start_s, start_s + 3600, 0.1)
     with pytest.raises(ValueError, match="too many values"):
-        list(event_rates([repeating] * 8000, "PRICE", start_s, start_s + 86_400))
+        event_rates([repeating] * 8000, *arguments)
 
 
 def test_a_servers_text_in_a_failure_can_be_put_on_the_log(tmp_path: Path) -> None:
@@ -413,4 +500,94 @@ def test_a_program_with_too_many_descriptors_is_rejected(server: Server) -> None
         stored("PROGRAM", "p", programName="p", payloadDescriptors=descriptors)
     ]
     with pytest.raises(ValueError, match="too many values"):
-        Ven(server.url, ssl.create_default_context()).events("", ())
+        Ven(server.url, ssl.create_default_context()).events("", (), pytest.fail)
+
+
+def limit_event(name: str, hour: int, kw: Any, **changes: Any) -> dict[str, Any]:
+    kind = "IMPORT_CAPACITY_LIMIT"
+    units = [{"payloadType": kind, "units": "KW"}]
+    return event(name, kind, hour, [kw], payloadDescriptors=units) | changes
+
+
+def period(duration: str, start: str = "2026-03-29T00:00:00+01:00") -> dict[str, Any]:
+    return {"intervalPeriod": {"start": start, "duration": duration}}
+
+
+def limit_spans(events: list[Any], warn: Any = pytest.fail) -> list[tuple[float, float, float]]:
+    requests = event_limits(events, "", 1.0, 1.7e9, 1.9e9, warn)
+    return [(request.start_s, request.end_s, request.import_max_kw) for request in requests]
+
+
+BAD_EVENTS = {
+    "no duration": {"intervalPeriod": {"start": "2026-03-29T00:00:00Z"}},
+    "no start": {"intervalPeriod": {"duration": "PT1H"}},
+    "no offset": period("PT1H", "2026-03-29T12:00:00"),
+    "fraction": period("PT0.25H"),
+    "negative duration": period("-PT1H"),
+    "no number": {"intervals": limit_event("bad", 0, "high")["intervals"]},
+    "no payloads": {"intervals": [*limit_event("bad", 0, 5)["intervals"], {"id": 1}]},
+    "unit": {"payloadDescriptors": [{"payloadType": "IMPORT_CAPACITY_LIMIT", "units": "AMPS"}]},
+    "descriptors": {"payloadDescriptors": [7]},
+    "priority": {"priority": "urgent"},
+    "targets": {"targets": [{"type": "GROUP"}]},
+    "a target that is not configured": {"targets": ["feeder-7"]},
+    "too many repeats": period("PT0.1S") | {"duration": "P1D"},
+}
+
+
+@pytest.mark.parametrize("fault", BAD_EVENTS)
+def test_one_bad_event_is_reported_and_hides_no_other(server: Server, tmp_path: Path, fault: str):
+    server.pages["/programs"] = [stored("PROGRAM", "p1", programName="street")]
+    bad = limit_event("bad", 17, 5, priority=0) | BAD_EVENTS[fault]
+    server.pages["/events"] = [bad, limit_event("good", 17, 30)]
+    source, warnings = Source(source=server.url, openadr=True), []
+    limits = read_source(source, "limit", tmp_path, TYPICAL, HORIZON, warnings.append)
+    assert limits == pytest.approx([0.03 if k == 17 else np.inf for k in range(23)])
+    assert warnings[0].startswith("the event 'bad' is ignored: ")
+
+    path = tmp_path / "inputs.toml"
+    path.write_text(f'[requests]\nsource = "{server.url}"\nopenadr = true\n')
+    poll = OpenAdrServer(path)(START.timestamp(), SimpleNamespace(statement=None, shortfall_kw=0))
+    assert [(r.start_s, r.import_max_kw) for r in poll.limits] == [(TIMES[17].timestamp(), 30)]
+    assert poll.problem == warnings[0]
+
+
+def test_a_day_with_only_an_unreadable_limit_is_not_unlimited(server: Server, tmp_path: Path):
+    server.pages["/programs"] = [stored("PROGRAM", "p1", programName="street")]
+    server.pages["/events"] = [limit_event("bad", 17, -5)]
+    with pytest.raises(ValueError, match="'bad' is ignored: a limit is negative"):
+        read_source(Source(source=server.url, openadr=True), "limit", tmp_path, TYPICAL, HORIZON)
+
+
+@pytest.mark.parametrize(
+    ("start", "duration", "end"),
+    [
+        ("2026-03-01T00:00+01:00", "P1M", "2026-04-01T00:00+01:00"),
+        ("2026-01-31T00:00Z", "P0Y1M0DT0H0M0S", "2026-02-28T00:00Z"),
+        ("2027-03-01T00:00Z", "P1Y", "2028-03-01T00:00Z"),
+        ("2026-11-15T00:00Z", "P1Y2M3DT4H5M", "2028-01-18T04:05Z"),
+        ("2026-03-01T00:00Z", "P1W", "2026-03-08T00:00Z"),
+    ],
+)
+def test_months_and_years_follow_the_calendar(start: str, duration: str, end: str) -> None:
+    expected = [(*(datetime.fromisoformat(time).timestamp() for time in (start, end)), 10)]
+    assert limit_spans([limit_event("once", 0, 10, **period(duration, start))]) == expected
+    daily = limit_event("daily", 0, 10, duration=duration, **period("P1D", start))
+    assert limit_spans([daily]) == expected
+
+
+def test_the_first_interval_may_state_an_immediate_start() -> None:
+    now = limit_event("now", 0, 10, intervalPeriod=None)
+    now["intervals"][0] |= period("PT1H", "0001-01-01")
+    now["intervals"] += [limit_event("", 0, 20)["intervals"][0] | period("P9999Y", "0001-01-01")]
+    created_s = datetime.fromisoformat(now["createdDateTime"]).timestamp()
+    assert limit_spans([now]) == [(created_s, created_s + 3600, 10), (created_s + 3600, 1.9e9, 20)]
+
+
+def test_two_communities_give_their_reports_different_names() -> None:
+    asking = limit_event("e" * 128, 0, 10, reportDescriptors=[{"payloadType": "DEMAND"}])
+    events = [limit_event("bad", 0, 10, reportDescriptors=[{}]), asking]
+    reports = [shortfall_reports(events, name * 128, 0.0, 2.0) for name in "ab"]
+    names = {report["reportName"] for (report,) in reports}
+    assert len(names) == 2
+    assert max(map(len, names)) <= 128

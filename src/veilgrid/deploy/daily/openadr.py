@@ -1,10 +1,15 @@
-"""A minimal OpenADR 3 client (VEN) that polls the events of one program, and sends reports."""
+"""A minimal OpenADR 3 client (VEN) that polls the events of one program, and sends reports.
 
+Each event is read on its own. One that cannot be read is reported and left out, and hides no other.
+"""
+
+import contextlib
+import hashlib
 import json
 import math
 import ssl
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from datetime import UTC, datetime
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from typing import Any, Final
 from urllib.parse import urlencode
@@ -16,7 +21,7 @@ from veilgrid.deploy.daily.price_feeds import (
     Rate,
     parse_duration_s,
     parse_number,
-    parse_timestamp,
+    parse_time,
     power_unit_factor,
 )
 from veilgrid.deploy.http_client import fetch
@@ -30,7 +35,11 @@ _DESCRIPTORS_MAX: Final = 100
 _SEARCH_BYTES_MAX: Final = 16_000_000
 _RATES_MAX: Final = 200_000
 _LIMITS_MAX: Final = 10_000
-"""The server chooses its events, so their size, values and limits in a span are bounded."""
+"""The server chooses its events, so their size, values and limits in a span are bounded.
+
+One event may use half of each bound.
+"""
+_Warn = Callable[[str], None]
 
 
 class Ven:
@@ -56,7 +65,7 @@ class Ven:
         )
         self._token = json.loads(body)["access_token"]
 
-    def events(self, program_name: str, targets: Sequence[str]) -> list[Any]:
+    def events(self, program_name: str, targets: Sequence[str], warn: _Warn) -> list[Any]:
         """Return a program's events that are untargeted or name a target, by priority.
 
         Raises
@@ -70,13 +79,17 @@ class Ven:
             names = ", ".join(program["programName"] for program in programs) or "none"
             raise ValueError(f"set program to one of the server's programs: {names}")
         _check_count(len(_descriptors(matches[0])), _DESCRIPTORS_MAX)
-        events = [
-            event | {"payloadDescriptors": _descriptors(event) + _descriptors(matches[0])}
-            for event in self._search("events", targets, programID=matches[0]["id"])
-            if _is_addressed(event, targets)
-        ]
-        events.sort(key=lambda event: event.get("modificationDateTime", ""), reverse=True)
-        return sorted(events, key=_priority)
+        ranked = []
+        for event in self._search("events", targets, programID=matches[0]["id"]):
+            with _left_out_on_error(event, warn):
+                addressed = _target_names(event)
+                if not addressed or any(name in targets for name in addressed):
+                    descriptors = _descriptors(event) + _descriptors(matches[0])
+                    ranked.append((_priority(event), event | {"payloadDescriptors": descriptors}))
+                elif not targets:
+                    raise ValueError(f"it is for {addressed[0]!r}; if that is you, set targets")
+        ranked.sort(key=lambda item: str(item[1].get("modificationDateTime") or ""), reverse=True)
+        return [event for _, event in sorted(ranked, key=lambda item: item[0])]
 
     def send_report(self, report: dict[str, Any]) -> None:
         """Create a report on the server."""
@@ -115,23 +128,43 @@ class Ven:
         return list(objects.values())
 
 
+@contextlib.contextmanager
+def _left_out_on_error(event: Any, warn: _Warn) -> Iterator[None]:
+    """Report a failure to read an event, and go on."""
+    try:
+        yield
+    except (ValueError, LookupError, TypeError, AttributeError, ArithmeticError, OSError) as error:
+        cause = str(error) if isinstance(error, ValueError) else f"it is malformed ({error!r})"
+        warn(f"the event {event['id']!r:.60} is ignored: {cause[:200]}")
+
+
 def event_rates(
-    events: Sequence[Any], payload_type: str, from_s: float, until_s: float
-) -> Iterator[tuple[list[Rate], str]]:
-    """Yield each event's rates of one payload type, which include those in a span, and their unit.
+    events: Sequence[Any],
+    payload_type: str,
+    from_s: float,
+    until_s: float,
+    convert: Callable[[list[Rate], str], list[Rate]],
+    warn: _Warn,
+) -> list[Rate]:
+    """Return the rates of one payload type that overlap a span, in the order of their events.
 
     An event with a ``duration`` ends then, and repeats its intervals if they are shorter.
+    ``convert`` takes one event's rates and their unit, and may reject them with a ``ValueError``.
 
     Raises
     ------
     ValueError
-        The events have too many values.
+        The events together have too many values.
     """
-    count_max = _RATES_MAX
+    converted, count = list[Rate](), 0
     for event in events:
-        rates, unit = _rates(event, payload_type, from_s, until_s, count_max)
-        count_max -= len(rates)
-        yield rates, unit
+        with _left_out_on_error(event, warn):
+            rates = _rates(event, payload_type, from_s, until_s, _RATES_MAX // 2)
+            count += len(rates)
+            if rates := [rate for rate in rates if rate.start_s < until_s and rate.end_s > from_s]:
+                converted += convert(rates, _unit(event, payload_type))
+        _check_count(count, _RATES_MAX)
+    return converted
 
 
 def _check_count(count: int, count_max: int) -> None:
@@ -141,16 +174,18 @@ def _check_count(count: int, count_max: int) -> None:
 
 def _rates(
     event: Any, payload_type: str, from_s: float, until_s: float, count_max: int
-) -> tuple[list[Rate], str]:
+) -> list[Rate]:
     if not any(
         payload["type"] == payload_type
         for interval in event.get("intervals") or ()
         for payload in interval.get("payloads") or ()
     ):
-        return [], ""  # The times of an unrelated event need not be valid.
-    rates, first_s, last_s = list[Rate](), math.inf, -math.inf
-    for start_s, length_s, payloads in _intervals(event):
-        first_s, last_s = min(first_s, start_s), max(last_s, start_s + length_s)
+        return []  # The times of an unrelated event need not be valid.
+    rates, starts, last_s = list[Rate](), list[datetime](), -math.inf
+    for start, length_s, payloads in _intervals(event):
+        starts.append(start)
+        start_s = start.timestamp()
+        last_s = max(last_s, start_s + length_s)
         for values in (
             payload["values"] for payload in payloads if payload["type"] == payload_type
         ):
@@ -162,8 +197,10 @@ def _rates(
             rates += [
                 Rate(edges[k], edges[k + 1], parse_number(value)) for k, value in enumerate(values)
             ]
+    first_s = min(starts).timestamp()
     if rates and event.get("duration") and last_s > first_s:
-        end_s, cycle_s = first_s + parse_duration_s(event["duration"]), last_s - first_s
+        end_s = first_s + parse_duration_s(event["duration"], min(starts))
+        cycle_s = last_s - first_s
         count = math.ceil((min(end_s, until_s) - first_s) / cycle_s)
         first = max(math.floor((from_s - first_s) / cycle_s), 1)
         _check_count((max(count - first, 0) + 1) * len(rates), count_max)
@@ -173,27 +210,36 @@ def _rates(
             for shift in (0.0, *shifts)
             for start_s, stop_s, value in rates
         ]
+    return rates
+
+
+def _unit(event: Any, payload_type: str) -> str:
     descriptor: Any = next((d for d in _descriptors(event) if d["payloadType"] == payload_type), {})
     unit = descriptor.get("units") or ""
     is_price = unit and payload_type.endswith("PRICE")
-    return rates, f"{descriptor.get('currency') or ''}/{unit}" if is_price else unit
+    return f"{descriptor.get('currency') or ''}/{unit}" if is_price else unit
 
 
-def _intervals(event: Any) -> Iterator[tuple[float, float, Any]]:
+def _intervals(event: Any) -> Iterator[tuple[datetime, float, Any]]:
     """Yield start, length and payloads; an interval without a start follows the one before."""
     default = event.get("intervalPeriod") or {}
-    next_s = math.nan
-    if start := default.get("start"):
-        next_s = parse_timestamp(event["createdDateTime"] if _is_now(start) else start)
-    for interval in event.get("intervals") or ():
+    previous: tuple[datetime, float] | None = None
+    for interval in event["intervals"]:
         period = interval.get("intervalPeriod") or {}
         if period.get("start") and not _is_now(period["start"]):
-            next_s = parse_timestamp(period["start"])
-        length = period.get("duration") or default.get("duration")
-        if math.isnan(next_s) or not length:
-            raise ValueError(f"event {event['id']} has an interval without a start or a duration")
-        yield next_s, parse_duration_s(length), interval["payloads"]
-        next_s += parse_duration_s(length)
+            start = parse_time(period["start"])
+        elif previous is None:
+            if not (stated := default.get("start") or period.get("start")):
+                raise ValueError("its first interval has no start")
+            start = parse_time(event["createdDateTime"] if _is_now(stated) else stated)
+        elif previous[1] == math.inf:
+            continue  # It follows an interval without an end.
+        else:
+            start = previous[0] + timedelta(seconds=previous[1])
+        if not (length := period.get("duration") or default.get("duration")):
+            raise ValueError("an interval has no duration")
+        previous = start, parse_duration_s(length, start)
+        yield *previous, interval["payloads"]
 
 
 def _is_now(start: str) -> bool:
@@ -208,35 +254,30 @@ def _descriptors(event_or_program: Any) -> list[Any]:
     return list(event_or_program.get("payloadDescriptors") or ())
 
 
-def _is_addressed(event: Any, own_targets: Collection[str]) -> bool:
-    """Return whether an event is for us; targets are strings in 3.1 and value maps in 3.0."""
-    targets = event.get("targets") or ()
-    names = [
+def _target_names(event: Any) -> list[Any]:
+    """Return the targets of an event, which are strings in 3.1 and value maps in 3.0."""
+    return [
         name
-        for target in targets
+        for target in event.get("targets") or ()
         for name in ([target] if isinstance(target, str) else target["values"])
     ]
-    return not names or any(name in own_targets for name in names)
 
 
 def event_limits(
-    events: Sequence[Any], unit: str, factor: float, start_s: float, end_s: float
+    events: Sequence[Any], unit: str, factor: float, start_s: float, end_s: float, warn: _Warn
 ) -> list[Request]:
     """Return the import and export limits of events, which are ordered by priority, in a span.
 
     ``unit`` replaces that of the events, if it is not empty, and ``factor`` scales the values.
     """
-    sides = []
-    for payload_type in LIMIT_TYPES:
-        parts = event_rates(events, payload_type, start_s, end_s)
-        sides.append(
-            [
-                Rate(begin_s, stop_s, 1e3 * power_unit_factor(unit or declared) * factor * value)
-                for rates, declared in parts
-                for begin_s, stop_s, value in rates
-                if begin_s < end_s and stop_s > start_s and not math.isnan(value)
-            ]
-        )
+
+    def in_kw(rates: list[Rate], declared: str) -> list[Rate]:
+        _check_count(len(rates), _LIMITS_MAX // 2)
+        known = [rate for rate in rates if not math.isnan(rate.value)]
+        scale = 1e3 * power_unit_factor(unit or declared) * factor
+        return [rate._replace(value=scale * rate.value) for rate in known]
+
+    sides = [event_rates(events, kind, start_s, end_s, in_kw, warn) for kind in LIMIT_TYPES]
     _check_count(sum(map(len, sides)), _LIMITS_MAX)
     edges = {min(max(s, start_s), end_s) for rates in sides for rate in rates for s in rate[:2]}
     requests: list[Request] = []
@@ -305,8 +346,7 @@ def _reports(
             "programID": event["programID"],
             "eventID": event["id"],
             "clientName": client_name,
-            # Some servers require a unique name.
-            "reportName": f"{name}-{resources[0]['intervalPeriod']['start']}-{event['id']}",
+            "reportName": _report_name(name, resources, client_name, event),
             "payloadDescriptors": [
                 common | {"payloadType": payload_type, **fields}
                 for payload_type, fields in descriptors.items()
@@ -314,6 +354,18 @@ def _reports(
             "resources": resources,
         }
         for event in events
-        if next(iter(descriptors))
-        in [asked["payloadType"] for asked in event.get("reportDescriptors") or ()]
+        if _asks_for(event, next(iter(descriptors)))
     ]
+
+
+def _report_name(kind: str, resources: list[dict[str, Any]], client_name: str, event: Any) -> str:
+    """Return a name of at most 128 characters; some servers need it unique among all clients."""
+    digest = hashlib.sha256(json.dumps([client_name, event["id"]]).encode()).hexdigest()
+    return f"{kind}-{resources[0]['intervalPeriod']['start']}-{digest[:16]}"
+
+
+def _asks_for(event: Any, payload_type: str) -> bool:
+    asked = event.get("reportDescriptors")
+    return isinstance(asked, list) and any(
+        isinstance(entry, dict) and entry.get("payloadType") == payload_type for entry in asked
+    )

@@ -1,11 +1,12 @@
-"""Parse published prices and limits: evcc, Home Assistant, ENTSO-E and Energy-Charts."""
+"""Parse the responses of price services, and the times, durations and numbers in them."""
 
+import calendar
 import json
 import math
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import MAXYEAR, datetime
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
 from xml.etree import ElementTree as ET
@@ -17,10 +18,11 @@ from veilgrid.grid.network import Floats
 
 _HOME_ASSISTANT_ATTRIBUTES: Final = ("raw_today", "raw_tomorrow", "prices_today", "prices_tomorrow")
 _POINTS_MAX: Final = 100_000
-_PER_MWH: Final = {"wh": 1e6, "kwh": 1e3, "mwh": 1.0}
 _MW: Final = {"w": 1e-6, "kw": 1e-3, "mw": 1.0, "va": 1e-6, "kva": 1e-3, "mva": 1.0}
-_SYMBOLS: Final = {"€": ("EUR",), "£": ("GBP",), "$": ("USD", "CAD", "AUD", "NZD")}
-_CENTS: Final = ("c", "ct", "cent", "cents", "p", "öre", "øre")
+_FORMATS: Final = (
+    "aWATTar, Energi Data Service, Energy-Charts, ENTSO-E, evcc, Home Assistant or Octopus"
+)
+_ENERGI_DATA_STEP_S: Final = 900.0
 
 
 class Rate(NamedTuple):
@@ -39,10 +41,11 @@ class Feed:
     unit: str = ""
 
 
-def parse_feed(body: bytes, auction: int = 1) -> Feed:
+def parse_feed(body: bytes, auction: int = 1, *, area: str = "", currency: str = "") -> Feed:
     """Parse a response, whose format is recognised from its structure.
 
-    ``auction`` is the sequence number of the day-ahead auction to take from ENTSO-E.
+    ``auction`` is the sequence number of the day-ahead auction to take from ENTSO-E. ``area`` and
+    ``currency`` choose among the prices of Energi Data Service.
 
     Raises
     ------
@@ -53,16 +56,22 @@ def parse_feed(body: bytes, auction: int = 1) -> Feed:
         if body.lstrip(b"\xef\xbb\xbf \t\r\n").startswith(b"<"):
             return _parse_entsoe(body, auction)
         document = json.loads(body)
-        if isinstance(document, dict) and "unix_seconds" in document:
-            return _parse_energy_charts(document)
-        if isinstance(document, dict) and "attributes" in document:
-            return _parse_home_assistant(document["attributes"])
-        if isinstance(document, dict) and "service_response" in document:
-            return _parse_nord_pool(document["service_response"])
+        match document:
+            case {"unix_seconds": _}:
+                return _parse_energy_charts(document)
+            case {"attributes": attributes}:
+                return _parse_home_assistant(attributes)
+            case {"service_response": areas}:
+                return _parse_nord_pool(areas)
+            case {"data": list(entries)}:
+                return _parse_awattar(entries)
+            case {"results": list(entries)}:
+                return _parse_octopus(entries)
+            case {"records": list(records)}:
+                return _parse_energi_data(records, area, currency)
         return _parse_evcc(document)
     except (KeyError, TypeError, AttributeError, RecursionError, ET.ParseError) as error:
-        formats = "evcc, Home Assistant, ENTSO-E or Energy-Charts"
-        raise ValueError(f"the response is not in the format of {formats} ({error!r})") from None
+        raise ValueError(f"the response is not in the format of {_FORMATS} ({error!r})") from None
 
 
 def interval_values(rates: Sequence[Rate], horizon: Horizon, *, lowest: bool = False) -> Floats:
@@ -75,20 +84,6 @@ def interval_values(rates: Sequence[Rate], horizon: Horizon, *, lowest: bool = F
     return np.asarray(by_interval.min(axis=1) if lowest else by_interval.mean(axis=1))
 
 
-def price_factor(unit: str, currency: str) -> float:
-    """Return the factor that converts prices in a unit such as ``ct/kWh`` to currency/MWh."""
-    currency_unit, _, energy_unit = unit.replace(" ", "").rpartition("/")
-    if energy_unit.lower() not in _PER_MWH:
-        raise ValueError(f'the price unit {unit!r} is unknown; set unit = "{currency}/kWh"')
-    if currency_unit.lower() in _CENTS:
-        return _PER_MWH[energy_unit.lower()] / 100.0
-    if currency_unit and currency.upper() not in _SYMBOLS.get(
-        currency_unit, (currency_unit.upper(),)
-    ):
-        raise ValueError(f"the prices are in {currency_unit}, but the community uses {currency}")
-    return _PER_MWH[energy_unit.lower()]
-
-
 def power_unit_factor(unit: str) -> float:
     """Return the factor that converts a limit of active or apparent power to MW or MVA."""
     if unit.lower() not in _MW:
@@ -96,26 +91,38 @@ def power_unit_factor(unit: str) -> float:
     return _MW[unit.lower()]
 
 
-def parse_timestamp(text: str) -> float:
-    """Return the seconds since 1970 of an ISO 8601 time, which must have an offset."""
+def parse_time(text: str) -> datetime:
+    """Return an ISO 8601 time, which must have an offset."""
     time = datetime.fromisoformat(text)
     if time.tzinfo is None:
         raise ValueError(f"the time {text!r} has no UTC offset")
-    return time.timestamp()
+    return time
 
 
-def parse_duration_s(text: str) -> float:
-    """Return the seconds of an ISO 8601 duration; ``P9999Y`` stands for no end."""
+def parse_timestamp(text: str) -> float:
+    """Return the seconds since 1970 of an ISO 8601 time, which must have an offset."""
+    return parse_time(text).timestamp()
+
+
+def parse_duration_s(text: str, start: datetime) -> float:
+    """Return the seconds of an ISO 8601 duration, whose years and months count from ``start``.
+
+    One that ends after the year 9999, such as ``P9999Y``, has no end.
+    """
     import pandas as pd  # It is too large to load in the processes that never read a feed.
 
-    if text.startswith("P9999Y"):
-        return math.inf
-    short = re.sub(r"^P(0Y)?(0M)?", "P", text)
-    if re.match(r"P[^T]*[YM]", short) or not short.startswith("P"):
-        raise ValueError(f"the duration {text!r} has no fixed length")
-    if re.search(r"[.,]\d*[WDHM]", short):  # pandas would misread it.
+    parts = re.fullmatch(r"P(?=.)(?:(\d+)Y)?(?:(\d+)M)?([^YMT]*(?:T.*)?)", text)
+    if parts is None:
+        raise ValueError(f"{text!r} is not a duration")
+    years, months, rest = parts.groups("0")
+    if re.search(r"[.,]\d*[WDHM]", rest):  # pandas would misread it.
         raise ValueError(f"the duration {text!r} has a fraction in a field other than the seconds")
-    return float(pd.Timedelta(short).total_seconds())
+    year, month = divmod(12 * (start.year + int(years)) + start.month - 1 + int(months), 12)
+    if year > MAXYEAR:
+        return math.inf
+    day = min(start.day, calendar.monthrange(year, month + 1)[1])
+    by_calendar = start.replace(year=year, month=month + 1, day=day) - start
+    return by_calendar.total_seconds() + (pd.Timedelta(f"P{rest}").total_seconds() if rest else 0.0)
 
 
 def parse_number(value: Any) -> float:
@@ -162,6 +169,55 @@ def _parse_nord_pool(areas: Any) -> Feed:
     if len(areas) != 1:
         raise ValueError(f"set area to one of the price areas: {', '.join(areas)}")
     return Feed([_parse_rate(entry) for entries in areas.values() for entry in entries], "/MWh")
+
+
+def _parse_awattar(entries: list[Any]) -> Feed:
+    """Parse ``/v1/marketdata``, whose times are in milliseconds."""
+    rates = [
+        Rate(
+            parse_number(entry["start_timestamp"]) / 1e3,
+            parse_number(entry["end_timestamp"]) / 1e3,
+            parse_number(entry["marketprice"]),
+        )
+        for entry in entries
+    ]
+    units = {entry["unit"] for entry in entries}
+    if len(units) > 1:
+        raise ValueError("the prices have several units")
+    return Feed(rates, units.pop() if units else "")
+
+
+def _parse_octopus(entries: list[Any]) -> Feed:
+    """Parse one page of ``standard-unit-rates``, net of VAT. The last rate may have no end."""
+    if len({entry.get("payment_method") for entry in entries} - {None}) > 1:
+        raise ValueError(
+            "the tariff's prices depend on the payment method; write yours into the scenario's "
+            "tariff, and set fixed = true instead of the source"
+        )
+    rates = [
+        Rate(
+            parse_timestamp(entry["valid_from"]),
+            parse_timestamp(entry["valid_to"]) if entry["valid_to"] else math.inf,
+            parse_number(entry["value_exc_vat"]),
+        )
+        for entry in entries
+    ]
+    return Feed(rates, "p/kWh")
+
+
+def _parse_energi_data(records: list[Any], area: str, currency: str) -> Feed:
+    """Parse the data set ``DayAheadPrices``, which has quarter hours in DKK and in EUR."""
+    areas = {record.get("PriceArea", area) for record in records}
+    chosen = [record for record in records if not area or record.get("PriceArea", area) == area]
+    if (len(areas) > 1 and not area) or (records and not chosen):
+        raise ValueError(f"set area to one of the price areas: {', '.join(sorted(areas))}")
+    quoted = "DKK" if currency.upper() == "DKK" else "EUR"
+    rates = []
+    for record in chosen:
+        start_s = parse_timestamp(record["TimeUTC"].removesuffix("Z") + "Z")
+        price = parse_number(record[f"DayAheadPrice{quoted}"])
+        rates.append(Rate(start_s, start_s + _ENERGI_DATA_STEP_S, price))
+    return Feed(rates, f"{quoted}/MWh")
 
 
 def _parse_energy_charts(document: Any) -> Feed:
@@ -220,11 +276,10 @@ def _parse_entsoe(body: bytes, auction: int) -> Feed:
 
 def _parse_entsoe_period(period: ET.Element, *, repeats: bool) -> Iterator[Rate]:
     """Yield a rate for each step; an omitted point is NaN, or the last one if ``repeats``."""
-    start_s, end_s = (
-        parse_timestamp(period.findtext(f"{{*}}timeInterval/{{*}}{name}", ""))
-        for name in ("start", "end")
-    )
-    step_s = parse_duration_s(period.findtext("{*}resolution", ""))
+    start = parse_time(period.findtext("{*}timeInterval/{*}start", ""))
+    start_s = start.timestamp()
+    end_s = parse_timestamp(period.findtext("{*}timeInterval/{*}end", ""))
+    step_s = parse_duration_s(period.findtext("{*}resolution", ""), start)
     if not step_s > 0 or (end_s - start_s) / step_s > _POINTS_MAX:
         raise ValueError("a period has too many points")
     prices = {

@@ -7,7 +7,8 @@ import ssl
 from collections.abc import Callable, Iterator
 from datetime import UTC, timedelta
 from pathlib import Path
-from typing import Final, Literal
+from typing import Any, Final, Literal
+from urllib.parse import parse_qs, urlencode, urlsplit
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -23,7 +24,6 @@ from veilgrid.deploy.daily.price_feeds import (
     interval_values,
     parse_feed,
     power_unit_factor,
-    price_factor,
 )
 from veilgrid.deploy.devices.meter_inputs import read_secret_file
 from veilgrid.deploy.http_client import ErrorResponse, fetch, tls_context
@@ -31,6 +31,7 @@ from veilgrid.errors import ConfigError, Finding, VeilgridError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.scenario import Scenario
+from veilgrid.tables.units import price_factor
 
 Quantity = Literal["buy", "sell", "limit"]
 QUANTITIES: Final[tuple[Quantity, ...]] = ("buy", "sell", "limit")
@@ -85,7 +86,7 @@ class Source(
         The OpenADR program, the targets that address this community, and their type in 3.0.
     nordpool_entry, area
         The configuration entry of Home Assistant's Nord Pool integration, and the price area.
-        ``source`` is then the base URL of Home Assistant.
+        ``source`` is then the base URL of Home Assistant. Energi Data Service takes an area too.
     auction
         The sequence number of ENTSO-E's day-ahead auction.
     public
@@ -228,7 +229,8 @@ def read_source(
     ``typical`` is the operator's undated template scenario, which supplies the currency.
 
     A plan has one limit for both directions. If an OpenADR server gives different limits for import
-    and export, the lower one applies, and ``warn`` receives a message.
+    and export, the lower one applies, and ``warn`` receives a message. So it does for each event
+    that is left out.
 
     Raises
     ------
@@ -237,7 +239,7 @@ def read_source(
         It is a `SourceBusy` if the server has said when to try again.
     """
     try:
-        parts = list(_read(source, quantity, folder, typical, horizon))
+        parts = list(_read(source, quantity, folder, typical, horizon, warn))
     except VeilgridError as error:
         if isinstance(error, ErrorResponse) and error.retry_after_s:
             raise SourceBusy(f"the source {error}", error.retry_after_s) from None
@@ -258,7 +260,12 @@ def read_source(
 
 
 def _read(
-    source: Source, quantity: Quantity, folder: Path, typical: Scenario, horizon: Horizon
+    source: Source,
+    quantity: Quantity,
+    folder: Path,
+    typical: Scenario,
+    horizon: Horizon,
+    warn: Callable[[str], None],
 ) -> Iterator[Floats]:
     is_limit = quantity == "limit"
 
@@ -267,6 +274,8 @@ def _read(
             return []
         unit = source.unit or declared_unit
         factor = power_unit_factor(unit) if is_limit else price_factor(unit, typical.currency)
+        if is_limit and source.openadr and any(source.factor * rate.value < 0.0 for rate in rates):
+            raise ValueError("a limit is negative")
         return [rate._replace(value=factor * rate.value) for rate in rates]
 
     def by_interval(rates: list[Rate]) -> Floats:
@@ -278,11 +287,8 @@ def _read(
     address = _fill_placeholders(source.source, horizon, token)
     context = tls_context(folder / source.authority if source.authority else None)
     if source.openadr:
-        events = connect_ven(source, folder, address).events(source.program, source.targets)
-        start_s, end_s = (horizon.local_time(k).timestamp() for k in (0, horizon.interval_count))
-        for kind in _OPENADR_PAYLOAD_TYPES[quantity]:
-            parts = [convert(*part) for part in event_rates(events, kind, start_s, end_s)]
-            yield by_interval([rate for part in parts for rate in part])
+        events = connect_ven(source, folder, address).events(source.program, source.targets, warn)
+        yield from map(by_interval, _openadr_rates(events, quantity, horizon, convert, warn))
         return
     if source.nordpool_entry:
         feeds = _request_nord_pool(source, address, token, context, horizon, typical.currency)
@@ -290,9 +296,8 @@ def _read(
         return
     if address.startswith(_URL_SCHEMES):
         is_bearer = token and "{token}" not in source.source
-        body = fetch(
-            address, context, headers={"Authorization": f"Bearer {token}"} if is_bearer else {}
-        )
+        headers = {"Authorization": f"Bearer {token}"} if is_bearer else {}
+        body = fetch(with_period(address, horizon), context, headers=headers)
     else:
         body = (folder / address).read_bytes()
     if address.endswith(_TABLE_SUFFIXES) and not is_limit:
@@ -307,8 +312,57 @@ def _read(
             advice = f'write the header as "buy [{unit}]", or set unit = "{unit}" in inputs.toml'
             raise ValueError(f"the table states no unit; {advice}")
     else:
-        feed = parse_feed(body, source.auction)
+        feed = parse_feed(body, source.auction, area=source.area, currency=typical.currency)
         yield by_interval(convert(list(feed.rates), feed.unit))
+
+
+def _openadr_rates(
+    events: list[Any],
+    quantity: Quantity,
+    horizon: Horizon,
+    convert: Callable[[list[Rate], str], list[Rate]],
+    warn: Callable[[str], None],
+) -> list[list[Rate]]:
+    """Return the rates of each payload type of a quantity.
+
+    If only unreadable events remain, the source has failed, and must not be taken to set no limit.
+    """
+    start_s, end_s = (horizon.local_time(k).timestamp() for k in (0, horizon.interval_count))
+    problems: list[str] = []
+    rates = [
+        event_rates(events, kind, start_s, end_s, convert, problems.append)
+        for kind in _OPENADR_PAYLOAD_TYPES[quantity]
+    ]
+    if problems and not any(rates):
+        raise ValueError(problems[0])
+    for problem in dict.fromkeys(problems):
+        warn(problem)
+    return rates
+
+
+def with_period(url: str, horizon: Horizon) -> str:
+    """Return the URL of a known price service with the horizon's period, unless it has its own.
+
+    Without a period, these services return their latest prices, which need not cover the day.
+    """
+    start, end = (horizon.local_time(k).astimezone(UTC) for k in (0, horizon.interval_count))
+    parts = urlsplit(url)
+    match parts.hostname:
+        case "api.awattar.at" | "api.awattar.de":
+            period = {"start": f"{1e3 * start.timestamp():.0f}"}
+            period["end"] = f"{1e3 * end.timestamp():.0f}"
+        case "api.octopus.energy":
+            period = {"period_from": f"{start:%Y-%m-%dT%H:%M:%SZ}"}
+            period["period_to"] = f"{end:%Y-%m-%dT%H:%M:%SZ}"
+        case "api.energidataservice.dk":  # It takes Danish time, and a limit of 0 for all records.
+            zone = ZoneInfo("Europe/Copenhagen")
+            period = {"start": f"{start.astimezone(zone):%Y-%m-%dT%H:%M}"}
+            period |= {"end": f"{end.astimezone(zone):%Y-%m-%dT%H:%M}", "limit": "0"}
+        case _:
+            return url
+    if period.keys() & parse_qs(parts.query).keys():
+        return url
+    return parts._replace(query="&".join(filter(None, (parts.query, urlencode(period))))).geturl()
 
 
 def connect_ven(source: Source, folder: Path, address: str = "") -> Ven:

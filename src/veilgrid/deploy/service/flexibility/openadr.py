@@ -41,6 +41,7 @@ from veilgrid.machine import Compute, Computed, Effect, TimerFired
 
 POLL_S: Final = 30.0
 _WAIT_MAX_S: Final = 3600.0
+_WARNINGS_MAX: Final = 3
 
 
 class Poll(NamedTuple):
@@ -61,6 +62,7 @@ class OpenAdrServer:
     def __call__(self, now_s: float, view: OperatorView) -> Poll:
         """Read the limits from a time on, and send new reports. It blocks, and does not raise."""
         limits, client, self._client = None, self._client, None  # After a failure it logs in again.
+        ignored: list[str] = []
         try:
             if (source := read_inputs_file(self._path).requests) is None:
                 return Poll([])
@@ -69,9 +71,9 @@ class OpenAdrServer:
                 if client and client[0] == source
                 else connect_ven(source, self._path.parent)
             )
-            events = ven.events(source.program, source.targets)
+            events = ven.events(source.program, source.targets, ignored.append)
             end_s = now_s + DURATION_MAX_S - QUARTER_S
-            limits = event_limits(events, source.unit, source.factor, now_s, end_s)
+            limits = event_limits(events, source.unit, source.factor, now_s, end_s, ignored.append)
             reports = list(_reports(events, source.client_id or "veilgrid", view))
             self._sent = [report for report in self._sent if report in reports]
             for report in [report for report in reports if report not in self._sent]:
@@ -85,7 +87,7 @@ class OpenAdrServer:
         except (KeyError, TypeError, AttributeError, OverflowError, RecursionError) as error:
             return Poll(limits, f"the server's response has an unexpected structure ({error!r})")
         self._client = source, ven
-        return Poll(limits)
+        return Poll(limits, "; ".join(list(dict.fromkeys(ignored))[:_WARNINGS_MAX]))
 
 
 def _reports(events: list[Any], name: str, view: OperatorView) -> Iterator[dict[str, Any]]:
