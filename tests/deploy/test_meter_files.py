@@ -436,7 +436,7 @@ def test_a_hosted_member_is_forecast_from_last_months_file(street):
     settings = street.settings("site-1")
     typical = move_to_horizon(open_scenario(settings.owner_folder), horizon_of(DAY))
     devices = tuple(device for device in typical.devices if device.bus != "home-5")
-    scenario, errors, warnings = forecast_site(
+    scenario, errors, warnings, _ = forecast_site(
         settings, replace_field(typical, devices=devices), ()
     )
     row = [bus.name for bus in scenario.network.buses].index("home-5")

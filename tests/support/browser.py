@@ -163,6 +163,10 @@ class Householder:
         self.user.follow("Add the battery")
         self.user.check_page()
         self.user.follow("Finish")
+        # Without a typical load, control would wait for a day of readings.
+        folder = Host.open(self.folder).main.owner_folder
+        bus = Host.open(self.folder).main.me.buses[0]
+        (folder / "load_p_kw.csv").write_text(f"time,{bus}\n00:00,0.8\n")
         for days in (0, 1):
             day = datetime.now(ZoneInfo(ZONE)).date() + timedelta(days)
             plan(Host.open(self.folder).main, day)

@@ -65,6 +65,7 @@ NO_PLAN_FILE: Final = ".no-joint-plan"
 """Marks the snapshot of a run in which no joint plan met all limits."""
 _INPUTS_DIGEST_FILE: Final = ".inputs"
 FORECAST_ERRORS_FILE: Final = ".forecast-errors"
+KNOWN_SERIES_FILE: Final = ".known-series"
 _WARNINGS_FILE: Final = ".warnings"
 _DAY_MINUTES: Final = 1440
 _STATE_AGE_MAX_S: Final = 3600.0
@@ -109,7 +110,7 @@ def snapshot_at_gate_closure(
         data_folder = settings.data_folder if has_private_data else Path(settings.scenario)
         scenario = read_day(settings, data_folder, planning_run, inputs)
         warnings = [str(warning) for warning in needing_attention(scenario.remarks)]
-        scenario, measured, errors = _prepare_site_data(
+        scenario, measured, errors, known_series = _prepare_site_data(
             settings, scenario, data_folder, planning_run, inputs
         )
         if public is not None:
@@ -125,6 +126,10 @@ def snapshot_at_gate_closure(
                     samples = {bus: values.tolist() for bus, values in errors.items()}
                     (staging_folder / FORECAST_ERRORS_FILE).write_text(
                         json.dumps(samples), encoding="utf-8"
+                    )
+                if known_series:
+                    (staging_folder / KNOWN_SERIES_FILE).write_text(
+                        json.dumps(known_series), encoding="utf-8"
                     )
                 if warnings and has_private_data:
                     (staging_folder / _WARNINGS_FILE).write_text(
@@ -294,17 +299,19 @@ def _prepare_site_data(
     data_folder: Path,
     planning_run: PlanningRun,
     inputs: OperatorInputs | None,
-) -> tuple[Scenario, dict[str, float], dict[str, Floats]]:
-    """Return the scenario to plan with (the bid), measured energies in MWh and forecast errors."""
+) -> tuple[Scenario, dict[str, float], dict[str, Floats], list[tuple[str, str]]]:
+    """Return the bid, measured energies in MWh, and the forecast's errors and known series."""
     day_folder = data_folder / planning_run.day
     files = _files_in(day_folder)
     errors: dict[str, Floats] = {}
+    known_series: list[tuple[str, str]] = []
     if inputs is not None and (
         settings.deployment.service_offset or (data_folder / HISTORY_FOLDER).is_dir()
     ):
         from veilgrid.deploy.service.forecasts import forecast_site
 
-        scenario, errors, warnings = forecast_site(settings, scenario, table_names_in(files))
+        dated_tables = table_names_in(files)
+        scenario, errors, warnings, known_series = forecast_site(settings, scenario, dated_tables)
         for warning in warnings:
             _log.warning("%s: %s", planning_run.name, warning)
     reports, diagnostics = read_reports(reports_folder(settings), scenario.horizon), Diagnostics()
@@ -336,7 +343,8 @@ def _prepare_site_data(
     )
     if inputs is not None:
         scenario = with_sharing_rules(scenario, announced_rules(inputs), settings.me.buses)
-    return scenario, {name: state.energy_mwh for name, state in (supplied | recent).items()}, errors
+    measured_mwh = {name: state.energy_mwh for name, state in (supplied | recent).items()}
+    return scenario, measured_mwh, errors, known_series
 
 
 def _without_daily_inputs(

@@ -300,6 +300,7 @@ class Controller:
             stored_kwh = self._stationary_kwh(day, now_s) if day else {}
             self._report_notices()
             self._report_fallbacks(self._day_at(now_s), now_s)
+            self._report_unknown(self._day_at(now_s))
         self._stored_energy.update(stored_kwh, now_s)
         self._save(now_s)
 
@@ -313,7 +314,9 @@ class Controller:
                 # A new policy takes a while, in which readings and offers must not wait.
                 wishes, previous = self._wishes.get(bus, Wishes()), self._wished.get(bus)
                 wished = self._wished_schedule(day, bus, wishes, now_s := self._clock())
-                if wishes.is_paused or wishes.charge_until_s:
+                if day.sites[bus].unknown:  # No command may rest on a zero that nobody meant.
+                    devices = commanded_devices(devices, Wishes(is_paused=True), now_s)
+                elif wishes.is_paused or wishes.charge_until_s:
                     devices = commanded_devices(devices, wishes, now_s)
                 with self._lock:
                     memory = self._memory.get(bus, {})
@@ -392,6 +395,18 @@ class Controller:
         for key in self._notice_keys | texts.keys():
             self._status.set_warning(key, " ".join(texts.get(key, ())))
         self._notice_keys = set(texts)
+
+    def _report_unknown(self, day: PlannedDay | None) -> None:
+        """Say why the devices of a site with live readings get no commands yet."""
+        texts = [
+            f"{bus}: Your devices stay under their own control, because today's plan does not know "
+            f"{' or '.join(day.sites[bus].unknown)}. Control begins with the first plan that has "
+            "a day of readings or a typical day (see `veilgrid help member-data`)."
+            for bus, site in self._sites.items()
+            if day is not None and bus in day.sites and day.sites[bus].unknown
+            if site.is_metered and _devices_at(day, bus)
+        ]
+        self._status.set_warning("unknown_forecast", " ".join(texts))
 
     def _report_fallbacks(self, day: PlannedDay | None, now_s: float) -> None:
         """Log changes of the control mode, and warn of the fallbacks that are in use."""

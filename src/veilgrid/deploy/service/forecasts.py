@@ -39,11 +39,13 @@ class SiteForecast(NamedTuple):
     """The day to bid, its error samples (sample, interval; per-unit), and warnings.
 
     The errors of a bus's net demand are under its name, and their parts under :func:`error_key`.
+    ``known_series`` rest on readings or on a table for this date, so even their zeros are meant.
     """
 
     scenario: Scenario
     errors: dict[str, Floats]
     warnings: list[str]
+    known_series: list[SeriesKey]
 
 
 def error_key(bus: str, part: str) -> str:
@@ -73,12 +75,8 @@ def forecast_site(
     readings, typical = _load_history(settings, past_horizon), measured_series(scenario)
     warnings = _add_meter_files(readings, settings, scenario, past_horizon)
     devices = {device.name for device in scenario.devices if device.bus in buses}
-    candidates = [
-        (table, name)
-        for table, name in typical
-        if name in (buses if table in LOAD_SERIES else devices)
-        and f"{table}.csv" not in dated_tables
-    ]
+    own_series = [key for key in typical if key[1] in (buses if key[0] in LOAD_SERIES else devices)]
+    candidates = [key for key in own_series if f"{key[0]}.csv" not in dated_tables]
     with_history = [
         key for key in candidates if np.isfinite(readings.get(key, [])).sum() >= intervals_per_day
     ]
@@ -91,8 +89,9 @@ def forecast_site(
             "shorter than one day, so the plan uses the typical day instead of a forecast "
             "(see `veilgrid help member-data`)"
         )
+    known_series = [key for key in own_series if key in with_history or key not in candidates]
     if not with_history:
-        return SiteForecast(scenario, {}, warnings)
+        return SiteForecast(scenario, {}, warnings, known_series)
     all_missing = np.full(start + count, np.nan)
     series = dict.fromkeys(typical, all_missing)
     series |= {key: np.append(readings[key], all_missing[start:]) for key in with_history}
@@ -129,7 +128,7 @@ def forecast_site(
             forecast.load_errors[row],
         )
         errors[error_key(bus, REACTIVE)] = derived if is_derived else forecast.reactive_errors[row]
-    return SiteForecast(expected, errors, warnings)
+    return SiteForecast(expected, errors, warnings, known_series)
 
 
 def _add_meter_files(

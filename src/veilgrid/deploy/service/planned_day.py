@@ -15,13 +15,14 @@ from veilgrid.deploy.daily.billing_rules import sharing_rules
 from veilgrid.deploy.daily.limits import exchange_limits_mw, network_limits
 from veilgrid.deploy.daily.messages import DailyInputs
 from veilgrid.deploy.daily.store import load_record
-from veilgrid.deploy.day_files import NO_PLAN_FILE
+from veilgrid.deploy.day_files import KNOWN_SERIES_FILE, NO_PLAN_FILE
 from veilgrid.deploy.devices.mqtt_topics import unique_labels
 from veilgrid.deploy.service.directory import member_buses
 from veilgrid.deploy.service.forecasts import LOAD, REACTIVE, error_key
 from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.state import DATA_SNAPSHOTS, PLAN_ENVELOPES, PLANS, StateStore
 from veilgrid.forecast.profiles import HISTORY_DAYS
+from veilgrid.forecast.scenario_forecast import SeriesKey, measured_series
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.load import FILES
 from veilgrid.scenario.scenario import Scenario
@@ -34,9 +35,18 @@ _RECENT_RUN_COUNT: Final = 64
 
 @dataclass(frozen=True, kw_only=True)
 class PlannedSite(day_ahead.PlannedSite):
-    """A planned site, and whether its plan rests on a forecast from its meter history."""
+    """A planned site, and what its plan rests on.
+
+    Attributes
+    ----------
+    has_forecast
+        Whether that is a forecast from its meter history.
+    unknown
+        The load and the generation that the plan counts as zero only for want of data, in words.
+    """
 
     has_forecast: bool = False
+    unknown: tuple[str, ...] = ()
 
 
 @dataclass(kw_only=True)
@@ -145,6 +155,9 @@ def load_planned_day(settings: Settings, run_id: str) -> PlannedDay:
         day.exchange_limits = ExchangeLimits(*np.array(exchange_limits_mw(daily_inputs)) / base_mva)
     samples = state.load(DATA_SNAPSHOTS, bytes, f"{run_id}/{FORECAST_ERRORS_FILE}") or b"{}"
     errors = {key: np.array(values) for key, values in json.loads(samples).items()}
+    listed = state.load(DATA_SNAPSHOTS, bytes, f"{run_id}/{KNOWN_SERIES_FILE}") or b"[]"
+    known = {(table, name) for table, name in json.loads(listed)}
+    known |= {key for key, values in measured_series(bid).items() if values.any()}
     zeros = np.zeros((HISTORY_DAYS, horizon.interval_count))
     for bus, entry in zip(buses, entries, strict=True):
         index, net = names.index(bus), errors.get(bus, zeros)
@@ -165,7 +178,10 @@ def load_planned_day(settings: Settings, run_id: str) -> PlannedDay:
             risk=deployment.risk,
         )
         power_max = deployment.member_power_max_kw / day.base_kw
-        day.sites[bus] = replace(site, power_max=power_max, has_forecast=bus in errors)
+        unknown = _unknown_series(bid, bus, known)
+        day.sites[bus] = replace(
+            site, power_max=power_max, has_forecast=bus in errors, unknown=unknown
+        )
     limits_kw = state.load(PLAN_ENVELOPES, dict[str, list[list[float]]], run_id) or {}
     day.envelopes = {
         bus: Envelope(*np.array(limits_kw.get(bus + LINES_SUFFIX, limits_kw[bus])) / day.base_kw)
@@ -173,3 +189,12 @@ def load_planned_day(settings: Settings, run_id: str) -> PlannedDay:
     }
     day.has_contributed_to_envelopes = bool(day.envelopes)
     return day
+
+
+def _unknown_series(bid: Scenario, bus: str, known: set[SeriesKey]) -> tuple[str, ...]:
+    """Name the load and the generators of a site that are not among the known series."""
+    series = {("load_p_mw", bus): "the load"}
+    for device in bid.devices:
+        if device.bus == bus and hasattr(device, "available_mw"):
+            series["available_mw", device.name] = f"the generation of {device.name}"
+    return tuple(words for key, words in series.items() if key not in known)
