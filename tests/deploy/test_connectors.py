@@ -13,6 +13,7 @@ from zoneinfo import ZoneInfo
 import numpy as np
 import pytest
 from click.testing import CliRunner
+from msgspec.structs import replace
 
 from tests.support.community import veilgrid
 from tests.support.connected_home import (
@@ -27,19 +28,21 @@ from tests.support.connected_home import (
 from tests.support.connector_mocks import TOKEN, Clock, EvccMock, HomeAssistantMock
 from veilgrid.cli.deploy.connect import connect
 from veilgrid.control.clearing import CURVE_LENGTH
-from veilgrid.deploy.connectors.connection import load_connection, load_report
-from veilgrid.deploy.connectors.evcc import EvccSession
+from veilgrid.deploy.connectors.connection import load_connection, load_report, save_connection
+from veilgrid.deploy.connectors.evcc import EvccSession, EvccState
 from veilgrid.deploy.connectors.feed import SampleFeed
-from veilgrid.deploy.connectors.history import with_imported_history
+from veilgrid.deploy.connectors.history import save_imported_history, with_imported_history
 from veilgrid.deploy.connectors.home_assistant import watchdog
 from veilgrid.deploy.connectors.home_assistant.actions import calls_for
 from veilgrid.deploy.connectors.home_assistant.client import Client
 from veilgrid.deploy.connectors.home_assistant.sensors import live_sensors
+from veilgrid.deploy.connectors.home_assistant.session import HomeAssistantSession
 from veilgrid.deploy.connectors.member_devices import SetupRequest
 from veilgrid.deploy.connectors.session import Order
 from veilgrid.deploy.connectors.setup import connect_evcc, connect_home_assistant
 from veilgrid.deploy.daily.calendar import horizon_on
 from veilgrid.deploy.devices.wishes import Departure, Wishes, save_wishes
+from veilgrid.deploy.member_data import open_member_data
 from veilgrid.deploy.members.add_device import add_device
 from veilgrid.deploy.node.runner import running_services
 from veilgrid.deploy.service.meters import MeterHistory
@@ -113,7 +116,14 @@ def set_up(member: Path, ha: HomeAssistantMock, *picks: str, token: str = TOKEN,
 
 
 @contextlib.contextmanager
-def started(member: Path, mock: HomeAssistantMock | EvccMock) -> Iterator[ConnectedHome]:
+def started(
+    member: Path, mock: HomeAssistantMock | EvccMock, *, is_forecast_known: bool = True
+) -> Iterator[ConnectedHome]:
+    """Plan the day and start the site; a table for that date states that no sun is expected."""
+    folder = settings_of(member).owner_folder
+    if is_forecast_known:
+        (folder / str(DAY)).mkdir()
+        shutil.copy(folder / "available_kw.csv", folder / str(DAY))
     plan(settings_of(member), DAY)
     home = ConnectedHome(settings_of(member), mock.clock)
     with contextlib.closing(home.connector):
@@ -360,6 +370,64 @@ def test_commands_reach_chargers_in_amperes_and_batteries_as_modes(member, ha) -
         assert [call.state for call in calls_for(devices[name], order, states)] == expected
 
 
+LIMIT_PICKS = (
+    *("battery.charge=number.in", "battery.charge=select.mode:Charge"),
+    *("battery.discharge=number.out", "battery.discharge=select.mode:Manual"),
+    *("battery.hold=select.mode:Hold", PICKS[2]),
+)
+
+
+@pytest.fixture
+def limits(ha: HomeAssistantMock):
+    """Give the battery two numbers that also limit its own mode; return a reader of them."""
+    ha.set("number.in", 4600.0, unit_of_measurement="W", min=0, max=5000, step=10)
+    ha.set("number.out", 5000.0, unit_of_measurement="W", min=0, max=5000, step=10)
+    return lambda: tuple(map(ha.state, ("select.mode", "number.in", "number.out")))
+
+
+def command_both_ways(member: Path, ha: HomeAssistantMock) -> HomeAssistantSession:
+    session = HomeAssistantSession(load_connection(settings_of(member)))
+    for kw in (0.3, -0.2):
+        session.read(ha.clock())
+        session.command({"battery": Order("power", kw)}, ha.clock())
+    return session
+
+
+@pytest.mark.parametrize("ending", ["release", "watchdog", "new setup"])
+def test_a_release_restores_the_limits_that_commands_have_changed(member, ha, limits, ending):
+    warnings = set_up(member, ha, *LIMIT_PICKS, is_controlling=True).warnings
+    assert "number.in: is set back to 4600 W" in " ".join(map(str, warnings))
+    with contextlib.closing(command_both_ways(member, ha)) as session:
+        assert limits() == ("Charge", "200.0", "300.0")
+        if ending == "release":
+            session.command({}, ha.clock())
+    if ending == "new setup":  # It must not take the commands in force for the battery's limits.
+        set_up(member, ha, is_controlling=True)
+        command_both_ways(member, ha).close()
+    if ending != "release":
+        live(None, ha, 240)
+    assert limits() == ("Auto", "4600.0", "5000.0")
+    assert ha.writes[-3] == ("select.mode", "Auto"), "no forced mode gets the full power"
+
+
+def test_a_limit_that_is_not_known_is_asked_for(member, ha, limits) -> None:
+    connection = set_up(member, ha, *LIMIT_PICKS, is_controlling=True).connection
+    battery = connection.devices["battery"]
+    # Earlier releases stored only the picked way back.
+    battery = replace(battery, actions=battery.actions | {"normal": battery.actions["normal"][:1]})
+    devices = connection.devices | {"battery": battery}
+    save_connection(settings_of(member), replace(connection, devices=devices))
+    with contextlib.closing(command_both_ways(member, ha)) as session:
+        assert "number.in keeps its last command" in session.problems[0]
+    with pytest.raises(InputError, match=r"pick battery\.normal=number\.in:VALUE"):
+        set_up(member, ha, is_controlling=True)
+    picks = (PICKS[2], "battery.normal=number.in:4000", "battery.normal=number.out:4500")
+    set_up(member, ha, *picks, is_controlling=True)
+    with contextlib.closing(command_both_ways(member, ha)) as session:
+        session.command({}, ha.clock())
+        assert (limits(), session.problems) == (("Auto", "4000.0", "4500.0"), [])
+
+
 def test_a_live_counter_is_not_read_without_its_opposite(member, ha) -> None:
     ha.sources = [NEW_FORM[0] | {"stat_energy_to": "utility:export"}]
     grid = set_up(member, ha, token=f"\ufeff{TOKEN}\r\n").connection.devices[""]
@@ -402,7 +470,7 @@ def test_evcc_is_observed_first_and_its_battery_mode_is_renewed(member, evcc, is
         assert live(home, evcc, 60, SURPLUS) == 0.0
         assert "Check that evcc runs" in home.status.warnings["connector"]
         evcc.is_down, evcc.pv_w = False, 3000.0
-        live(home, evcc, 240, SCARCITY)
+        live(home, evcc, 300, SCARCITY)
         assert evcc.mode == "holdcharge", "evcc's hold would let the battery take the surplus"
         evcc.is_controllable = False
         assert live(home, evcc, 60, SURPLUS) == 0.0
@@ -456,3 +524,130 @@ def test_a_wish_replaces_the_plan_in_evcc_and_a_pause_sets_none(member):
         "POST /11.0/2026-06-02T18:00:00Z",
         "DELETE ",
     ]
+
+
+@pytest.mark.parametrize(
+    ("load", "solar", "unknown"),
+    [
+        ("", "", "the load or the generation of solar"),
+        ("", "history", "the load"),
+        ("typical", "", "the generation of solar"),
+        ("typical", "typical", ""),
+        ("history", "history", ""),
+    ],
+)
+def test_what_a_plan_does_not_know_leaves_the_battery_alone(member, evcc, load, solar, unknown):
+    """A history of zeros is knowledge, and the zeros of a new member's tables are not."""
+    settings, evcc.pv_w = settings_of(member), 5200.0
+    connect_evcc(settings, SetupRequest(url=evcc.url, battery_kw=5.0, is_controlling=True))
+    for path in settings.owner_folder.glob("load_p*"):  # One who joins by invitation has no load.
+        path.unlink()
+    (settings.owner_folder / "load_p_kw.csv").write_text("time,home-2\n00:00,0\n")
+    zeros, history = {int(EVENING_S) - 3600 * hour: 0.0 for hour in range(20, 72)}, {}
+    for origin, table, column in ((load, "load_p", "home-2"), (solar, "available", "solar")):
+        if origin == "typical":
+            (settings.owner_folder / f"{table}_kw.csv").write_text(f"time,{column}\n00:00,0.5\n")
+        elif origin == "history":
+            history[f"{table}_mw"] = {column: zeros}
+    save_imported_history(settings, history)
+    with started(member, evcc, is_forecast_known=False) as home:
+        offered_kw = live(home, evcc, 240, SCARCITY)
+        warning = home.status.warnings.get("unknown_forecast", "")
+        if unknown:
+            assert (offered_kw, evcc.changes) == (0.0, [])
+            assert f"does not know {unknown}. Control begins" in warning
+        else:
+            assert (offered_kw > 3.0, evcc.device_mode, warning) == (True, "holdcharge", "")
+
+
+@pytest.mark.parametrize("phase_s", [0, 9, 19, 29])
+@pytest.mark.parametrize("driver", ["complete", "switch", "reserve"])
+def test_a_battery_that_lacks_holdcharge_does_not_go_on_charging(member, evcc, driver, phase_s):
+    settings, evcc.driver, evcc.pv_w = settings_of(member), driver, 1800.0
+    connect_evcc(settings, SetupRequest(url=evcc.url, battery_kw=5.0, is_controlling=True))
+    session = EvccSession(load_connection(settings), settings)
+
+    def keep(mode: str, seconds: int) -> None:
+        for _ in range(seconds):
+            evcc.clock.now_s += 1
+            session.read(evcc.clock())
+            session.command({"battery": Order(mode)}, evcc.clock())
+
+    keep("hold", 40)
+    # The second order may come before a poll has shown the effect of the first.
+    keep("charge", 21 + phase_s)
+    assert evcc.device_mode == "charge"
+    keep("hold", 100)
+    assert evcc.device_mode == ("holdcharge" if driver == "complete" else "normal")
+    assert session.problems == []
+
+
+def test_the_owner_hears_of_a_battery_that_lacks_holdcharge(member, evcc) -> None:
+    evcc.driver, evcc.pv_w = "reserve", 5200.0
+    veilgrid("evcc", member, evcc.url, "--battery-kw", 5, "--control", group=connect)
+    with started(member, evcc) as home:
+        assert live(home, evcc, 600, SCARCITY) == 0.0
+        assert "left to its own control" in home.status.warnings["device_not_following"]
+        assert (evcc.mode, evcc.device_mode) == ("unknown", "normal")
+
+
+def test_a_mode_that_evcc_does_not_confirm_is_deleted(member, evcc) -> None:
+    settings = settings_of(member)
+    connect_evcc(settings, SetupRequest(url=evcc.url, battery_kw=5.0, is_controlling=True))
+    evcc.MODES = ("unknown", "other", "normal", "hold", "charge")
+    session = EvccSession(load_connection(settings), settings)
+    assert session.command({"battery": Order("charge")}, EVENING_S) == []
+    assert (evcc.mode, evcc.changes[-1]) == ("unknown", "DELETE /api/batterymode")
+
+
+@pytest.mark.parametrize(("capacities", "kwh"), [([None], None), ([5, None], None), ([5, 7], 12)])
+def test_the_number_of_batteries_is_no_capacity(member, evcc, capacities, kwh) -> None:
+    settings, evcc.capacities_kwh = settings_of(member), capacities
+    result = connect_evcc(settings, SetupRequest(url=evcc.url, battery_kw=5.0))
+    assert ("--battery-kwh" in str(result.warnings)) == (kwh is None)
+    connect_evcc(settings, SetupRequest(battery_kw=5.0, battery_kwh=9.0))
+    devices = open_member_data(settings.owner_folder, settings.me.buses).devices
+    stored_kwh = [1e3 * device.energy_max_mwh for device in devices if device.kind == "battery"]
+    assert stored_kwh == [pytest.approx(kwh or 9.0)]
+
+
+@pytest.mark.parametrize(
+    ("name", "capacity_kwh", "obstacles"),
+    [("demo", 13.4, ["", "Off", "heating"]), ("limit", 10, ["heating"]), ("plain", None, ["Off"])],
+)
+def test_the_states_of_evcc_0_313_2_are_read(name, capacity_kwh, obstacles) -> None:
+    path = Path(__file__).parents[3] / "shared" / "devices" / "evcc" / f"state-{name}.json"
+    if not path.exists():
+        pytest.skip("the recorded states of evcc are not beside the checkout")
+    state = EvccState(json.loads(path.read_bytes()))
+    assert (state.capacity_kwh, state.battery_mode) == (capacity_kwh, "unknown")
+    for number, word in zip(state.loadpoints, obstacles, strict=True):
+        assert word in state.plan_obstacle(number) if word else not state.plan_obstacle(number)
+
+
+def test_a_charger_that_is_off_gets_its_plan_only_when_it_is_on(member, evcc) -> None:
+    settings = settings_of(member)
+    add_device(settings.owner_folder, CAR)
+    connect_evcc(settings, SetupRequest(url=evcc.url, is_controlling=True))
+    save_wishes(settings, {"home-2": Wishes(charge_until_s={"car": EVENING_S + 3600})})
+    evcc.loadpoint["connected"] = True
+    session = EvccSession(load_connection(settings), settings)
+    for mode, plan_count in (("off", 0), ("pv", 1), ("off", 0)):
+        evcc.loadpoint["mode"] = mode
+        evcc.clock.now_s += 60
+        session.read(evcc.clock())
+        assert len(session.command({}, evcc.clock())) == plan_count
+        session.read(evcc.clock())
+        assert ("its mode in evcc is Off" in str(session.problems)) == (mode == "off")
+    assert len(evcc.changes) == 1
+
+
+def test_a_car_is_never_matched_with_a_heating_device(member, evcc) -> None:
+    settings = settings_of(member)
+    add_device(settings.owner_folder, CAR)
+    evcc.loadpoints = [evcc.loadpoint | {"chargerFeatureHeating": True}]
+    assert "car" not in connect_evcc(settings, SetupRequest(url=evcc.url)).connection.devices
+    evcc.loadpoints.append(evcc.loadpoint)
+    assert connect_evcc(settings, SetupRequest()).connection.devices["car"].loadpoint == 2
+    with pytest.raises(InputError, match="the free loadpoints 2;"):
+        connect_evcc(settings, SetupRequest(picks=("car.loadpoint=1",)))

@@ -1,7 +1,9 @@
 """Loopback mocks of Home Assistant and evcc, on a clock that the test moves.
 
 The first follows Home Assistant 2026.11 and runs the automations that it is given. The second
-follows evcc's source at b29b49e3: `server/http.go`, `core/site_api.go` and `core/loadpoint_api.go`.
+follows evcc 0.313.2: its answers to battery modes and its `/api/state` as they were observed, and
+the effects of modes and plans in `core/site_api.go`, `core/site_battery.go`, `core/site.go`,
+`core/loadpoint.go` and `meter/usage_battery.go`.
 """
 
 import contextlib
@@ -282,29 +284,67 @@ class HomeAssistantMock(_Mock):
 
 
 class EvccMock(_Mock):
-    """A site with PV, a battery and one loadpoint. ``is_old`` selects the earlier form of state."""
+    """A site with PV, a battery and one loadpoint. ``is_old`` selects the earlier form of state.
+
+    A battery of the ``driver`` "switch" lacks the mode holdcharge, and evcc's state shows that. One
+    that is driven by its "reserve" lacks it too, but the state shows the mode as set.
+    """
+
+    MODES = ("unknown", "normal", "hold", "charge", "holdcharge")
+    CYCLE_S = 30.0
+    """evcc passes a mode on to the battery in its next control cycle."""
 
     def __init__(self, clock: Clock, *, is_old: bool = False) -> None:
         super().__init__(clock)
         self.is_old, self.is_controllable, self.plans_by_soc = is_old, True, False
         self.load_w, self.pv_w, self.changes = 800.0, 0.0, list[str]()
+        self.driver, self.capacities_kwh = "complete", [10]
         self.loadpoint = {"connected": False, "chargePower": 0, "chargedEnergy": 9000}
         self.loadpoint |= {"planTime": None, "planEnergy": 0, "effectivePlanTime": None}
-        self._mode, self._mode_s = "unknown", 0.0
+        self.loadpoint |= {"mode": "pv", "chargerFeatureHeating": False}
+        self.loadpoints = [self.loadpoint]
+        self._mode, self._mode_s, self._cycle_s = "unknown", 0.0, clock()
+        self._site_mode, self._device_mode, self._is_external = "unknown", "normal", False
 
     @property
     def mode(self) -> str:
         """The external battery mode, which expires a minute after it was last set."""
-        return self._mode if self.clock() - self._mode_s <= 60.0 else "unknown"
+        return self._mode_at(self.clock())
+
+    @property
+    def device_mode(self) -> str:
+        """The mode that the battery is really in."""
+        self._run_cycles()
+        return self._device_mode
+
+    def _mode_at(self, time_s: float) -> str:
+        return self._mode if time_s - self._mode_s <= 60.0 else "unknown"
+
+    def _run_cycles(self) -> None:
+        while self._cycle_s + self.CYCLE_S <= self.clock():
+            self._cycle_s += self.CYCLE_S
+            mode = self._mode_at(self._cycle_s)
+            if mode == "unknown" and not self._is_external:
+                continue
+            self._is_external = mode != "unknown"
+            mode = mode if self._is_external else "normal"
+            if mode != "holdcharge" or self.driver == "complete":
+                self._site_mode = self._device_mode = mode
+            elif self.driver == "reserve":
+                self._site_mode = mode
 
     def _state(self) -> dict:
         demand_w = self.load_w - self.pv_w
         by_mode = {"charge": -5000.0, "hold": min(demand_w, 0), "holdcharge": max(demand_w, 0)}
-        battery_w = by_mode.get(self.mode, demand_w)
-        totals = {"power": battery_w, "soc": 50, "capacity": 10}
-        devices = [totals | {"controllable": self.is_controllable}]
+        battery_w = by_mode.get(self._device_mode, demand_w)
+        capacities = self.capacities_kwh
+        totals = {"power": battery_w, "soc": 50}
+        totals["capacity"] = sum(capacities) if all(capacities) else len(capacities)
+        device = {"power": battery_w / len(capacities), "soc": 50}
+        device["controllable"] = self.is_controllable
+        devices = [device | ({"capacity": kwh} if kwh else {}) for kwh in capacities]
         state = {"pvPower": self.pv_w, "pv": [{"power": self.pv_w}], "gridConfigured": True}
-        state["loadpoints"] = [self.loadpoint]
+        state |= {"loadpoints": self.loadpoints, "batteryMode": self._site_mode}
         if self.is_old:
             state |= {f"battery{key.title()}": value for key, value in totals.items()}
             return state | {"gridPower": demand_w - battery_w, "battery": devices}
@@ -313,15 +353,16 @@ class EvccMock(_Mock):
 
     def request(self, method: str, path: str, _headers: dict, _body: bytes) -> tuple[int, object]:
         self.changes += [f"{method} {path}"] * (method != "GET")
+        self._run_cycles()
         match method, path.split("/")[2:]:
             case "GET", ["state"]:
                 answer: object = self._state()
             case "POST", ["batterymode", "normal" | "hold" | "charge" | "holdcharge" as mode]:
                 if self.is_controllable:  # Otherwise evcc answers 200 with the unchanged mode.
                     self._mode, self._mode_s = mode, self.clock()
-                answer = self.mode
+                answer = self.MODES.index(self.mode)
             case "DELETE", ["batterymode"]:
-                answer = self._mode = "unknown"
+                self._mode, answer = "unknown", 0
             case "POST", ["loadpoints", "1", "plan", "energy", kwh, time]:
                 assert re.fullmatch(r"[0-9.]+/[0-9TZ:.+-]+", f"{kwh}/{time}")
                 if datetime.fromisoformat(time).timestamp() < self.clock():

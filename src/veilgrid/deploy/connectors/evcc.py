@@ -3,8 +3,12 @@
 evcc ends an external battery mode a minute after its last renewal. A charger's mode and current
 would outlast this process, so they are never set: a car gets a charging plan, which evcc carries
 out by itself, and its flexibility is not offered.
+
+evcc's answer to a mode only repeats the request, and a battery that lacks the mode stays in its
+previous one. Most batteries lack ``holdcharge``, so it is requested only after ``normal``.
 """
 
+import contextlib
 import json
 import math
 from collections.abc import Mapping
@@ -28,6 +32,8 @@ POLL_S, RENEWAL_S = 10.0, 20.0
 _TIMEOUT_S, _PLAN_CHECK_S, _REFUSAL_S = 10.0, 60.0, 300.0
 _HOLD_SWITCH_S, _HOLD_SWITCH_KW = 120.0, 0.2
 _PLAN_MIN_KWH: Final = 0.1
+_MODE_NUMBERS: Final = {"normal": 1, "hold": 2, "charge": 3, "holdcharge": 4}
+"""evcc answers a request for a battery mode with its number, although its state has the name."""
 
 
 class EvccClient:
@@ -72,15 +78,31 @@ class EvccState:
         battery = _at(state, "battery")
         devices = battery if isinstance(battery, list) else _at(battery, "devices")
         self.batteries = devices if isinstance(devices, list) else []
-        self.battery_kw, self.soc_percent, self.capacity_kwh = (
+        self.battery_kw, self.soc_percent = (
             _number(_at(battery, key), _at(state, f"battery{key.title()}"), scale=scale)
-            for key, scale in (("power", 1e-3), ("soc", 1.0), ("capacity", 1.0))
+            for key, scale in (("power", 1e-3), ("soc", 1.0))
         )
+        # If a battery has no capacity, evcc's total is the number of batteries.
+        capacities = [_number(_at(own, "capacity"), scale=1.0) or 0.0 for own in self.batteries]
+        self.capacity_kwh = sum(capacities) if min(capacities, default=0.0) > 0.0 else None
+        self.battery_mode = _at(state, "batteryMode")
         self.is_controllable = bool(self.batteries) and all(
             _at(device, "controllable") for device in self.batteries
         )
         loadpoints = _at(state, "loadpoints")
         self.loadpoints = dict(enumerate(loadpoints if isinstance(loadpoints, list) else [], 1))
+
+    def is_heating(self, loadpoint: int) -> bool:
+        """Return whether a loadpoint is a heater or a heat pump, and not a car's charger."""
+        return bool(_at(self.loadpoints.get(loadpoint), "chargerFeatureHeating"))
+
+    def plan_obstacle(self, loadpoint: int) -> str:
+        """Return why a car would not be charged by a plan that evcc accepts, if it would not."""
+        if self.is_heating(loadpoint):
+            return f"loadpoint {loadpoint} is a heating device. Repeat `veilgrid connect evcc`."
+        if _at(self.loadpoints.get(loadpoint), "mode") == "off":
+            return "its mode in evcc is Off, which overrides every plan. Choose another mode there."
+        return ""
 
     def values(self, kind: str, loadpoint: int) -> dict[str, float | None]:
         """Return the readings of the grid meter or of a device, by key."""
@@ -164,19 +186,21 @@ class EvccSession:
         """Set or renew the external battery mode; return whether it has changed."""
         previous = self._mode
         mode = self._holding_mode(now_s) if order.mode == "hold" else order.mode
-        if mode == "normal":
+        if order.mode == "normal":
             if previous:  # The external mode `normal` would override evcc's own rules.
                 self._client.request("DELETE", "batterymode")
             self._mode = ""
         elif mode != previous or abs(now_s - self._renewed_s) >= RENEWAL_S:
             try:
-                is_accepted = self._client.request("POST", f"batterymode/{mode}") == mode
+                answer = self._client.request("POST", f"batterymode/{mode}")
             except ErrorResponse:
-                is_accepted = False
-            if is_accepted:
+                answer = None
+            if answer in (_MODE_NUMBERS[mode], mode):
                 self._mode, self._renewed_s = mode, now_s
-            else:
-                self._refused_s = now_s
+            else:  # Whatever evcc has made of the request, it must not stay in force unrecorded.
+                self._mode, self._refused_s = "", now_s
+                with contextlib.suppress(ErrorResponse):
+                    self._client.request("DELETE", "batterymode")
         if self._mode != previous:
             self._switched_s = now_s
         return self._mode != previous
@@ -187,7 +211,12 @@ class EvccSession:
         is_settled = abs(demand_kw) < _HOLD_SWITCH_KW or now_s - self._switched_s < _HOLD_SWITCH_S
         if self._mode.startswith("hold") and is_settled:
             return self._mode
-        return "holdcharge" if demand_kw < 0.0 else "hold"
+        if demand_kw >= 0.0:
+            return "hold"
+        is_seen_normal = self._state.battery_mode == "normal" and self._polled_s > self._switched_s
+        if self._mode == "holdcharge" or (self._mode == "normal" and is_seen_normal):
+            return "holdcharge"
+        return "normal"
 
     def _plan(self, name: str, now_s: float) -> str:
         """Set one plan for a car's stay, unless the owner has set one; return its description.
@@ -201,7 +230,11 @@ class EvccSession:
             self._planned.pop(name, None)
             self._wished.pop(name, None)
             return ""
-        if _at(point, "planTime") and not _at(point, "effectivePlanTime"):
+        obstacle = self._state.plan_obstacle(number)
+        blocked = f"{name} is not charged by a plan, because {obstacle}"
+        if _at(point, "planTime") and obstacle:
+            self._plan_problems[name] = blocked
+        elif _at(point, "planTime") and not _at(point, "effectivePlanTime"):
             self._plan_problems[name] = (
                 f"evcc ignores the energy plan of {name}, because it plans this vehicle by its "
                 "state of charge. Set a repeating plan for the vehicle in evcc."
@@ -217,6 +250,9 @@ class EvccSession:
             charged_kwh = _number(_at(point, "chargedEnergy"), scale=1e-3) or 0.0
             stay = _present_stay(self._settings, name, now_s, charged_kwh, *wish)
             departure, kwh = stay or (None, 0.0)
+            if obstacle and (kwh >= _PLAN_MIN_KWH or self._state.is_heating(number)):
+                self._plan_problems[name] = blocked
+                return ""
             if kwh < _PLAN_MIN_KWH and is_new and self._connection.is_controlling:
                 self._client.request("DELETE", f"{path}/energy")
             if departure is None:

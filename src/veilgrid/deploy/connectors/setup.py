@@ -23,6 +23,7 @@ from veilgrid.deploy.connectors.evcc import EvccClient, EvccState
 from veilgrid.deploy.connectors.history import AVAILABLE_TABLE, LOAD_TABLE, save_imported_history
 from veilgrid.deploy.connectors.home_assistant.client import Client, EntityState
 from veilgrid.deploy.connectors.home_assistant.picks import apply_picks
+from veilgrid.deploy.connectors.home_assistant.restoring import restore_numbers
 from veilgrid.deploy.connectors.home_assistant.sensors import (
     Source,
     dashboard_sources,
@@ -90,7 +91,10 @@ def connect_home_assistant(
         new, warnings = unlisted_devices(settings, listed, found, request)
         listed |= new
         devices = apply_picks(_from_dashboard(sources, listed), listed, connection.picks, states)
-        warnings += _sensor_warnings(devices, states)
+        previous = load_connection(settings)
+        earlier = previous.devices if previous and previous.system == connection.system else {}
+        devices, restored = restore_numbers(devices, earlier.values(), states)
+        warnings += [*restored, *_sensor_warnings(devices, states)]
         power_max_kw = settings.deployment.member_power_max_kw
         history, gaps = fetch_history(client, bus, devices, power_max_kw, now_s)
         devices = {
@@ -263,17 +267,20 @@ def _sensor_warnings(
 def _loadpoints(
     listed: Mapping[str, DeviceSettings], picks: tuple[str, ...], state: EvccState
 ) -> dict[str, LinkedDevice]:
-    """Return the picked loadpoints. The only car needs no pick if there is only one loadpoint."""
+    """Return the picked loadpoints. The only car needs no pick if there is only one charger."""
+    chargers = [number for number in state.loadpoints if not state.is_heating(number)]
     numbers = {
-        name: 1
+        name: chargers[0]
         for name, own in listed.items()
         if own.kind == "ev_charger" and _is_only_one(own.kind, listed)
-        if len(state.loadpoints) == 1 and not picks
+        if len(chargers) == 1 and not picks
     }
     consumers = [name for name, own in listed.items() if own.kind in ("ev_charger", "heat_pump")]
     for pick in picks:
         name, role, value = split_pick(pick)
-        free = [str(number) for number in state.loadpoints if number not in numbers.values()]
+        is_car = name in listed and listed[name].kind == "ev_charger"
+        suitable = chargers if is_car else state.loadpoints
+        free = [str(number) for number in suitable if number not in numbers.values()]
         if name not in consumers or role != "loadpoint" or value not in free:
             advice = (
                 f"the devices are {', '.join(consumers) or 'none'}, and the free loadpoints "

@@ -8,6 +8,7 @@ from veilgrid.deploy.connectors.connection import Connection, LinkedDevice
 from veilgrid.deploy.connectors.feed import COUNTER_KEYS
 from veilgrid.deploy.connectors.home_assistant.actions import action_problem, carry_out
 from veilgrid.deploy.connectors.home_assistant.client import CallFailed, Client
+from veilgrid.deploy.connectors.home_assistant.restoring import unrestored_numbers
 from veilgrid.deploy.connectors.home_assistant.sensors import live_sensors, read_sensor
 from veilgrid.deploy.connectors.home_assistant.watchdog import (
     LEASE_MAX,
@@ -69,6 +70,11 @@ class HomeAssistantSession:
                 problems.append(f"{name} is not commanded, because {obstacle}")
             elif name not in blind:
                 reachable.add(name)
+            problems += [  # Only a connection that an earlier release has stored has any.
+                f"{entity} keeps its last command when {name} returns to its own control, and may "
+                "limit it. Pause control, set it as you want it then, and repeat the setup."
+                for entity in unrestored_numbers(device)
+            ]
         self.problems, self.reachable = list(dict.fromkeys(problems)), reachable
         return values
 
