@@ -86,9 +86,7 @@ def _shifted(settings: Settings, job: BillJob, member: Member) -> float:
     return shifted_kwh(settings.state, job.accounts[member.name].bus, *span_s)
 
 
-def read_own_meters(
-    settings: Settings, job: BillJob, diagnostics: Diagnostics
-) -> dict[str, Meter]:
+def read_own_meters(settings: Settings, job: BillJob, diagnostics: Diagnostics) -> dict[str, Meter]:
     """Return the readings of this process's members by connection.
 
     A day's file takes precedence over the recorded live readings. An invalid file is left out, and
