@@ -32,6 +32,7 @@ _COMMANDS = {
     "market": "veilgrid.cli.analytics.market:market",
     "bill": "veilgrid.cli.billing.bill:bill",
     "invoice": "veilgrid.cli.billing.invoice:invoice",
+    "study": "veilgrid.cli.study.group:study",
     "bench": "veilgrid.cli.bench:bench",
     "simulate": "veilgrid.cli.simulate:simulate",
     "demo": "veilgrid.cli.deploy.demo:demo",
@@ -70,6 +71,7 @@ _SUMMARIES = {
     "market": "Clear a double auction on secret-shared bids.",
     "bill": "Bill a community's members from meter readings.",
     "invoice": "Issue invoices and SEPA files for a billed period.",
+    "study": "Reproduce the paper, or study a virtual power plant or a market.",
     "bench": "Run benchmarks against reference implementations.",
     "simulate": "Simulate a day, or a community for many days, with injected faults.",
     "demo": "Watch a simulated community in the browser.",
@@ -100,7 +102,7 @@ _SECTIONS = {
         *("aggregate", "capacity", "market"),
         *("sensitivity", "committee", "send"),
     ),
-    "Test the protocols": ("simulate", "attack", "audit", "bench"),
+    "Test the protocols": ("study", "simulate", "attack", "audit", "bench"),
 }
 """The commands that ``--help`` lists for each kind of reader."""
 

@@ -1,0 +1,1 @@
+"""``veilgrid study``: experiments that each write one illustrated report."""

@@ -1,0 +1,1 @@
+"""The content of each study's report, derived from its JSON object."""
