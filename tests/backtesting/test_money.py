@@ -1,6 +1,7 @@
 """A backtest's costs are the members' bills, and no member loses by taking part."""
 
 import json
+import re
 from pathlib import Path
 
 import pandas as pd
@@ -10,6 +11,7 @@ from click.testing import CliRunner
 import veilgrid
 from tests.support.recorded_days import community_tables, write_community
 from veilgrid.cli import cli
+from veilgrid.report.backtest_page import render_backtest
 
 FIRST = "2024-05-08"
 HOMES = Path(__file__).parents[3] / "shared" / "homes"
@@ -69,6 +71,9 @@ def test_each_member_costs_what_bill_charges_for_the_same_meters(community, tmp_
             totals[name] + site["contract_cost"] + site["device_cost"]
         )
         assert site["compensation"] == 0
+        billed = next(member for member in bill["members"] if member["member"] == name)
+        for energy in ("drawn_kwh", "fed_in_kwh", "received_kwh", "supplied_kwh"):
+            assert site[energy] == pytest.approx(billed[energy], abs=1e-5)
         imported_kwh = readings[name].clip(lower=0).sum()
         assert site["contract_cost"] == pytest.approx(
             0.03 * imported_kwh * (name == "home-2"), abs=1e-5
@@ -80,6 +85,56 @@ def test_each_member_costs_what_bill_charges_for_the_same_meters(community, tmp_
     assert sum(site["cost"] for site in result["sites"]) == pytest.approx(result["cost"])
     saving = result["cost_alone"] - result["cost"]
     assert sum(result["saving_parts"].values()) == pytest.approx(saving)
+    assert result["shared_kwh"] == pytest.approx(bill["shared_kwh"], abs=1e-4)
+    own_cost = sum(site["cost_own"] for site in result["sites"])
+    assert own_cost - result["cost"] == pytest.approx(result["saving_parts"]["coordination"])
+
+
+def without_devices(days):
+    tables = community_tables(days=days)
+    tables["devices"] = tables["devices"].loc[["pv-1"]].assign(curtailable="false")
+    tables["available_kw"] = tables["available_kw"][["pv-1"]]
+    return tables
+
+
+def test_a_report_on_sharing_alone_gives_energy_and_prices_and_no_control(tmp_path):
+    tables = without_devices(3)
+    tables["tariff"].iloc[:, 0] = 0.28
+    result = veilgrid.backtest(write_community(tmp_path / "in", tables), "2024-05-03")
+    net = tables["load_p_kw"].sub(tables["available_kw"]["pv-1"], axis=0)["home-1"].iloc[48:]
+    others = tables["load_p_kw"][["home-2", "home-3"]].sum(axis=1).iloc[48:]
+    shared_kwh = (-net).clip(0, others).sum()
+    text = render_backtest(result).partition("<header>")[2].partition("</header>")[0]
+    assert f"{shared_kwh:.2f} kWh" in text
+    assert "0.28 EUR/kWh for buying and 0.06 EUR/kWh for feed-in" in text
+    assert not re.search("scheme|batter|control|foresight|limits", text)
+
+
+def test_a_peak_is_charged_for_each_calendar_month(tmp_path):
+    tables = without_devices(33)
+    tables["load_p_kw"].loc["2024-05-31 20:00", "home-2"] = 9.0
+    tables["load_p_kw"].loc["2024-06-01 20:00", "home-2"] = 7.0
+    tables["contracts"] = pd.DataFrame({"bus": ["home-2"], "peak_price [EUR/kW]": 4}).set_index(
+        "bus"
+    )
+    result = veilgrid.backtest(write_community(tmp_path / "in", tables), "2024-05-31")
+    assert result.sites[1].contract_cost == pytest.approx(4 * (9 + 7))
+    assert result.flows.peak_mw["home-2"] == pytest.approx(0.007), "control starts June afresh"
+
+
+def test_control_serves_the_prices_of_a_member_s_own_supplier(tmp_path):
+    """Under the common tariff, batteries charge at night. At a flat rate that only loses energy."""
+    tables = community_tables(days=5)
+    tables["available_kw"] *= 0.0
+    tables["tariff"].iloc[:, 0] = [0.1 if time.hour < 6 else 0.4 for time in tables["tariff"].index]
+    members = tmp_path / "members.csv"
+    members.write_text("member,buy [EUR/kWh]\nhome-1,0.45\nhome-2,\nhome-3,\n")
+    result = veilgrid.backtest(
+        write_community(tmp_path / "in", tables), "2024-05-04", members=members
+    )
+    cycles = result.batteries.cycles
+    assert cycles["battery-1"] < 1e-6 < 1 < cycles["battery-2"]
+    assert min(site.saving for site in result.sites) >= 0
 
 
 @pytest.mark.parametrize(

@@ -54,12 +54,20 @@ class Period:
         return FlowRecord(scenario, self.day_boundaries[0], self.day_boundaries[-1])
 
     def chunks(self, days: int) -> Iterator[tuple[int, int]]:
-        """Yield the start and the end of consecutive groups of days."""
-        for index in range(0, len(self.day_boundaries) - 1, days):
-            yield (
-                self.day_boundaries[index],
-                self.day_boundaries[min(index + days, len(self.day_boundaries) - 1)],
-            )
+        """Yield the start and the end of consecutive groups of days.
+
+        With a peak charge, a group also ends with its calendar month, because the next month has a
+        peak of its own.
+        """
+        has_peak = any(contract.peak_price for contract in self.sessions.contracts)
+        local_time = self.sessions.horizon.local_time
+        start, count = self.day_boundaries[0], 0
+        for end in self.day_boundaries[1:]:
+            count += 1
+            is_month_end = has_peak and local_time(end).day == 1
+            if count == days or is_month_end or end == self.day_boundaries[-1]:
+                yield start, end
+                start, count = end, 0
 
     def horizon(
         self, start: int, end: int, look_ahead_hours: float, record: FlowRecord

@@ -14,12 +14,12 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
-from veilgrid.backtesting.flows import FlowRecord
+from veilgrid.backtesting.flows import FlowRecord, month_starts
 from veilgrid.billing.costs import member_costs
 from veilgrid.billing.inputs.members import read_contracts
 from veilgrid.billing.rates import price_warnings
 from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, Member
-from veilgrid.billing.totals import MeterSeries
+from veilgrid.billing.totals import Flows, MeterSeries
 from veilgrid.control.flexibility.terms import Request, request_price
 from veilgrid.control.terms import SharingRules
 from veilgrid.errors import Finding, InputError
@@ -41,12 +41,15 @@ class Costs(NamedTuple):
     by_interval : (interval,)
         The sum of all three over the members. The last interval holds the bills' rounding and
         their credits for requests.
+    energies
+        The metered and the shared energy of each connection.
     """
 
     bill: Floats
     contract: Floats
     devices: Floats
     by_interval: Floats
+    energies: Flows
 
     @property
     def total(self) -> Floats:
@@ -85,11 +88,13 @@ class Billing:
         by_interval = (billed.by_interval if is_shared else billed.alone_by_interval).sum(axis=0)
         by_interval[-1] += bill.sum() - by_interval.sum()
         contract, devices = self._other_costs(flows)
+        none = np.zeros_like(billed.flows.received)
         return Costs(
             bill,
             self.by_member(contract.sum(axis=1)),
             self.by_member(devices.sum(axis=1)),
             by_interval + (contract + devices).sum(axis=0),
+            billed.flows if is_shared else billed.flows._replace(received=none, supplied=none),
         )
 
     def with_requests(self, requests: Sequence[Request], stated_price: float) -> "Billing":
@@ -111,13 +116,14 @@ class Billing:
 
     def _readings_kwh(self, flows: FlowRecord) -> Floats:
         """Return the readings with the resolution that ``meters.csv`` has."""
-        return np.round(1e3 * flows.net_p_mw[list(self.buses)], 6) * self.period.horizon.hours
+        net_kw = np.round(1e3 * flows.net_p_mw[list(self.buses)], 6)
+        return net_kw * self.period.horizon.hours * self.terms.connection_parts()
 
     def _other_costs(self, flows: FlowRecord) -> tuple[Floats, Floats]:
         """Return the contract charges and the device costs, each (connection, interval)."""
-        rows, is_billed = list(self.buses), self.terms.connection_mask()
+        rows, parts = list(self.buses), self.terms.connection_parts()
         contract = _contract_costs(self.period, flows.net_p_mw)
-        return contract[rows] * is_billed, flows.device_cost[rows] * is_billed
+        return contract[rows] * parts, flows.device_cost[rows] * parts
 
 
 def open_billing(
@@ -138,7 +144,9 @@ def open_billing(
             file = InputFile(Path(members).name, Path(members).read_bytes())
         except OSError as error:
             raise InputError([Finding(str(members), f"cannot be read: {error.strerror}")]) from None
-        contracts = read_contracts(file, period.horizon, rules.key, diagnostics, period.currency)
+        contracts = read_contracts(
+            file, period.horizon, rules.key, diagnostics, period.currency, is_local=True
+        )
         listed, share_total = contracts.members, contracts.share_total
     buy, sell = (np.round(prices / 1e3, PRICE_DECIMALS) for prices in (period.buy, period.sell))
     price, price_rule = (0.0, rules.price) if isinstance(rules.price, str) else (rules.price, None)
@@ -166,8 +174,8 @@ def open_billing(
     if outside := [name for name in names if name not in meters]:
         problem = f"does not list {format_names(outside)}; they count only in the power flow"
         diagnostics.add_warning(str(members), problem)
-    if any(_has_own_prices(member) for member in listed):
-        problem = "has prices of single members; the bills use them, but control does not"
+    if any(own.vat_percent or own.credit_vat_percent for m in listed for own in m.assignments):
+        problem = "has VAT rates; the bills use them, but control uses the prices without VAT"
         diagnostics.add_warning(str(members), problem)
     if own := [str(c.bus) for c in period.contracts if c.buy is not None or c.sell is not None]:
         problem = (
@@ -181,20 +189,13 @@ def open_billing(
     return Billing(period, terms, buses, (*diagnostics.warnings, *warnings))
 
 
-def _has_own_prices(member: Member) -> bool:
-    return any(
-        price is not None
-        for own in member.assignments
-        for price in (own.price, own.credit_price, own.network_fee, own.buy, own.sell)
-    )
-
-
 def _contract_costs(period: Scenario, net_mw: Floats) -> Floats:
     """Return what the sites' contracts add to the common tariff, (bus, interval).
 
-    A peak charge is paid once for the period. It is booked whenever the peak grows.
+    A peak charge is paid for each calendar month, and is booked whenever the month's peak grows.
     """
     costs, names = np.zeros_like(net_mw), [str(bus.name) for bus in period.network.buses]
+    new_months = month_starts(period.horizon)
     for contract in period.contracts:
         bus = names.index(str(contract.bus))
         import_mw, export_mw = np.maximum(net_mw[bus], 0.0), np.maximum(-net_mw[bus], 0.0)
@@ -206,6 +207,7 @@ def _contract_costs(period: Scenario, net_mw: Floats) -> Floats:
         ):
             if own is not None:
                 costs[bus] += period.horizon.hours * sign * (own - common) * energy_mw
-        peak = np.maximum.accumulate(np.maximum(import_mw - contract.peak_reached_mw, 0.0))
-        costs[bus] += contract.peak_price * np.diff(peak, prepend=0.0)
+        months = np.split(np.maximum(import_mw - contract.peak_reached_mw, 0.0), new_months)
+        growth = [np.diff(np.maximum.accumulate(excess), prepend=0.0) for excess in months]
+        costs[bus] += contract.peak_price * np.concatenate(growth)
     return costs

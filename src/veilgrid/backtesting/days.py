@@ -133,7 +133,7 @@ def run_community(
             actual = period.horizon(start, end, LOOK_AHEAD_HOURS, flows)
             actual = options.rules.restrict_storage(actual)
             measured = site_models(actual, actual.day(), period.members)
-            schedules = planned.schedules if flows is run.flows else planned.standalone_schedules()
+            schedules = planned.schedules if flows is run.flows else planned.own_schedules()
             if signal and outside:
                 alone = planned.standalone_schedules()
                 schedules = {bus: (alone if bus in outside else schedules)[bus] for bus in alone}

@@ -10,8 +10,15 @@ import numpy as np
 
 from veilgrid.control.model import SiteModel
 from veilgrid.forecast.rolling import device_name
+from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.scenario import Scenario
+
+
+def month_starts(horizon: Horizon) -> list[int]:
+    """Return the intervals after the first that begin a calendar month, and the end if it does."""
+    times = [*horizon.local_times(), horizon.local_time(horizon.interval_count)]
+    return [t for t in range(1, len(times)) if times[t].month != times[t - 1].month]
 
 
 class FlowRecord:
@@ -29,7 +36,7 @@ class FlowRecord:
         Injections, and the energy stored after each interval (NaN if the device stores none).
     state_mwh, peak_mw
         The state after the last recorded interval, for
-        :func:`~veilgrid.forecast.rolling.slice_scenario`.
+        :func:`~veilgrid.forecast.rolling.slice_scenario`. A peak is that of the calendar month.
     """
 
     def __init__(self, scenario: Scenario, start: int, stop: int) -> None:
@@ -53,6 +60,7 @@ class FlowRecord:
         """Record each site's set-points, (group, interval), for a chunk's first intervals."""
         base, hours = chunk.network.base_mva, chunk.horizon.hours
         devices = {device.name: device for device in chunk.devices}
+        new_months = month_starts(chunk.horizon)
         for bus, site_setpoints in setpoints.items():
             model, count = models[bus], site_setpoints.shape[1]
             intervals = slice(start - self.start, start - self.start + count)
@@ -63,7 +71,10 @@ class FlowRecord:
             )
             self.device_cost[bus, intervals] = model.device_cost(site_setpoints)
             name = str(chunk.network.buses[bus].name)
-            self.peak_mw[name] = max(self.peak_mw.get(name, 0.0), base * float(active.max()))
+            # Only the month of the next interval counts.
+            month_start = max((t for t in new_months if t <= count), default=0)
+            earlier = 0.0 if month_start else self.peak_mw.get(name, 0.0)
+            self.peak_mw[name] = float((base * active[month_start:]).max(initial=earlier))
             for group, span in enumerate(model.spans):
                 row, values = self.devices[device_name(span.device)], base * site_setpoints[group]
                 demand_mw = model.demand_p[group, :count] * values

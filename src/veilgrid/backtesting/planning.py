@@ -114,6 +114,14 @@ class CommunityDay:
         """Return the schedules with which each site serves only its own tariff."""
         return self._schedules()
 
+    def own_schedules(self) -> dict[int, SiteSchedule]:
+        """Return the schedules of sites that know neither each other nor the network's limits."""
+        sites = {
+            bus: replace(site, congestion=np.zeros_like(site.congestion))
+            for bus, site in self.sites.items()
+        }
+        return replace(self, sites=sites, envelopes={}).standalone_schedules()
+
     @property
     def passive_demand(self) -> dict[int, Floats]:
         """The expected net demand of each passive member, (interval,)."""

@@ -7,6 +7,7 @@ coordination, with having no batteries, and with the optimum under perfect fores
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from datetime import date, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -30,6 +31,7 @@ from veilgrid.backtesting.requests import read_requests
 from veilgrid.backtesting.result import Backtest, BatteryResult, ForecastQuality, SiteResult
 from veilgrid.billing.sharing import SHARING_KEYS, SharingKey
 from veilgrid.billing.terms_input import parse_amount, parse_community_price
+from veilgrid.control.member_tariffs import with_member_tariffs
 from veilgrid.control.model import RENEWABLE_KINDS
 from veilgrid.control.sums import MIN_GROUP_SIZE
 from veilgrid.control.terms import SharingRules
@@ -158,6 +160,7 @@ def backtest(
         slice_scenario(recorded, start, stop), devices=_without_windows(recorded, start, stop)
     )
     billing = open_billing(actual, period.members, rules, members)
+    history, period = _with_member_tariffs(history, period, billing)
     options = RunOptions(
         scheme=scheme,
         risk=risk,
@@ -173,19 +176,7 @@ def backtest(
     if risk is not None and Limits.of(recorded.network).are_absent:
         warnings.append(Finding("--risk", "has no effect, because the network has no limits"))
         options = replace(options, risk=None)
-
-    def stage(name: str) -> Callable[[int], None]:
-        done = 0
-
-        def advance(intervals: int) -> None:
-            nonlocal done
-            done += intervals
-            if progress is not None:
-                progress(name, done / (stop - start))
-
-        advance(0)
-        return advance
-
+    stage = partial(_start_stage, progress, stop - start)
     progress_of_run = stage("forecast, plan and control")
     run = run_community(
         history, period, options, billing.is_member, progress_of_run, with_own_control=True
@@ -200,6 +191,7 @@ def backtest(
         return float(billing.costs(flows, is_shared=is_shared).total.sum())
 
     costs = billing.costs(run.flows, is_shared=is_shared)
+    costs_own = billing.costs(run.own_flows, is_shared=is_shared)
     costs_alone, batteries = billing.costs(alone, is_shared=False), None
     if any(map(_is_stationary_battery, recorded.devices)):
         flows = _run_without_batteries(history, period, options, billing, stage("no batteries"))
@@ -222,14 +214,18 @@ def backtest(
         faults=dict(faults or {}),
         buses=period.members,
         sites=_site_results(
-            billing, costs, costs_alone, 1e3 * np.abs(errors_mw).mean(axis=1), run.flows.shifted_kwh
+            billing,
+            (costs, costs_alone, costs_own),
+            1e3 * np.abs(errors_mw).mean(axis=1),
+            run.flows.shifted_kwh,
         ),
         flows=run.flows,
         costs=costs.by_interval,
         costs_alone=costs_alone.by_interval,
         costs_perfect=billing.lowest_costs(perfect),
         cost_sharing_only=cost_of(alone),
-        cost_own_control=cost_of(run.own_flows),
+        cost_own_control=float(costs_own.total.sum()),
+        shared_price=_mean_shared_price(costs),
         batteries=batteries,
         devices=run.devices,
         requests=tuple(run.requests),
@@ -239,6 +235,7 @@ def backtest(
         forecast=_forecast_quality(recorded, start, stop, run),
         violations=check_network(actual, run.flows),
         violations_alone=check_network(actual, alone),
+        violations_own=check_network(actual, run.own_flows),
         envelopes_mw=run.envelopes_mw,
         warnings=(*recorded.remarks, *warnings),
     )
@@ -251,6 +248,30 @@ def backtest(
         cost_without_risk=cost_of(flows),
         violations_without_risk=check_network(actual, flows),
     )
+
+
+def _start_stage(progress: Progress | None, count: int, name: str) -> Callable[[int], None]:
+    """Report the start of a stage, and return a function that counts its finished intervals."""
+    done = 0
+
+    def advance(intervals: int) -> None:
+        nonlocal done
+        done += intervals
+        if progress is not None:
+            progress(name, done / count)
+
+    advance(0)
+    return advance
+
+
+def _with_member_tariffs(
+    history: History, period: Period, billing: Billing
+) -> tuple[History, Period]:
+    """Give plan and control the members' own prices, with which they are billed."""
+    sites = [str(history.scenario.network.buses[bus].name) for bus in billing.buses]
+    priced = with_member_tariffs(history.scenario, billing.terms, sites, period.day_boundaries[0])
+    sessions = replace(period.sessions, contracts=priced.contracts)
+    return replace(history, scenario=priced), replace(period, sessions=sessions)
 
 
 def _with_requests(
@@ -427,8 +448,12 @@ def _forecast_quality(
 
 
 def _site_results(
-    billing: Billing, costs: Costs, costs_alone: Costs, errors_kw: Floats, shifted_kwh: Floats
+    billing: Billing, runs: tuple[Costs, Costs, Costs], errors_kw: Floats, shifted_kwh: Floats
 ) -> tuple[SiteResult, ...]:
+    costs, costs_alone, costs_own = runs
+    drawn, fed_in, received, supplied = (
+        billing.by_member(energy.sum(axis=1)).round(6) for energy in costs.energies[:4]
+    )
     errors_kw, shifted_kwh = (
         billing.by_member(values[list(billing.buses)]) for values in (errors_kw, shifted_kwh)
     )
@@ -442,9 +467,19 @@ def _site_results(
             contract_cost=float(costs.contract[index]),
             device_cost=float(costs.devices[index]),
             shifted_kwh=float(shifted_kwh[index]),
+            cost_own=float(costs_own.total[index]),
+            drawn_kwh=float(drawn[index]),
+            fed_in_kwh=float(fed_in[index]),
+            received_kwh=float(received[index]),
+            supplied_kwh=float(supplied[index]),
         )
         for index, member in enumerate(billing.terms.members)
     )
+
+
+def _mean_shared_price(costs: Costs) -> float | None:
+    shared_kwh = costs.energies.received.sum(axis=0)
+    return float(np.average(costs.energies.price, weights=shared_kwh)) if shared_kwh.any() else None
 
 
 def _infeasibility_warnings(recorded: Scenario, starts: list[int]) -> list[Finding]:

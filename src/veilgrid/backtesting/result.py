@@ -44,6 +44,10 @@ class SiteResult:
         What its own contract adds to the common tariff, and its devices' wear and fuel.
     shifted_kwh
         The energy that it has shifted for requests, for which its bill has a credit.
+    cost_own
+        Its cost if every site only optimises against its own tariff, and energy is shared on paper.
+    drawn_kwh, fed_in_kwh, received_kwh, supplied_kwh
+        The energy at its meters, and the parts of it that are shared.
     """
 
     site: str
@@ -55,11 +59,28 @@ class SiteResult:
     contract_cost: float
     device_cost: float
     shifted_kwh: float = 0.0
+    cost_own: float = 0.0
+    drawn_kwh: float = 0.0
+    fed_in_kwh: float = 0.0
+    received_kwh: float = 0.0
+    supplied_kwh: float = 0.0
 
     @property
     def saving(self) -> float:
         """The member's stand-alone cost minus its cost in the community."""
         return self.cost_alone - self.cost
+
+    @property
+    def saving_own(self) -> float:
+        """What coordination saves the member against its own optimiser."""
+        return self.cost_own - self.cost
+
+    def summary(self) -> dict[str, Any]:
+        """Return the member's JSON object, which is also its row of ``members.csv``."""
+        entries = list(vars(self).items())
+        position = list(vars(self)).index("cost_own")  # Scripts may read the table by position.
+        entries.insert(position, ("saving", self.saving))
+        return dict(entries) | {"saving_own": self.saving_own}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -106,6 +127,11 @@ class NetworkResult:
     def share(self) -> float:
         """Fraction of the intervals in violation."""
         return float(self.is_violated.mean())
+
+    @property
+    def highest_loading(self) -> float | None:
+        """The highest loading of any branch, as a fraction of its rating; None without ratings."""
+        return float(np.nan_to_num(self.loading_max).max()) or None
 
     def summary(self) -> dict[str, float]:
         """Return the count and the share as a JSON object."""
@@ -157,8 +183,10 @@ class Backtest:
     plan_gap, perfect_gap : currency
         How far the plans and ``cost_perfect`` can be above their optima, because members have
         tariffs of their own.
-    violations, violations_alone
-        The AC power flow checks of the controlled and of the stand-alone operation.
+    shared_price : currency/kWh
+        The community's mean price of the shared energy; None if nothing is shared.
+    violations, violations_alone, violations_own
+        The AC power flow checks with coordination, alone, and with each site's own optimiser.
     cost_without_risk, violations_without_risk
         The same backtest with the default margins; None unless ``risk`` is set.
     envelopes_mw : (lower or upper, bus, interval)
@@ -182,6 +210,7 @@ class Backtest:
     costs_perfect: Floats = field(repr=False)
     cost_sharing_only: float
     cost_own_control: float
+    shared_price: float | None
     batteries: BatteryResult | None = field(repr=False)
     devices: DeviceReport
     requests: tuple[RequestOutcome, ...] = field(default=(), repr=False)
@@ -191,6 +220,7 @@ class Backtest:
     forecast: ForecastQuality = field(repr=False)
     violations: NetworkResult = field(repr=False)
     violations_alone: NetworkResult = field(repr=False)
+    violations_own: NetworkResult = field(repr=False)
     cost_without_risk: float | None = None
     violations_without_risk: NetworkResult | None = field(default=None, repr=False)
     envelopes_mw: Floats | None = field(default=None, repr=False)
@@ -210,6 +240,16 @@ class Backtest:
     def cost_perfect(self) -> float:
         """The optimum with perfect foresight."""
         return float(self.costs_perfect.sum())
+
+    @property
+    def shared_kwh(self) -> float:
+        """The energy that the members have shared."""
+        return round(sum(site.received_kwh for site in self.sites), 6)
+
+    @property
+    def has_control(self) -> bool:
+        """Whether any device can be controlled. Otherwise the members only share energy."""
+        return any(getattr(device, "curtailable", True) for device in self.period.devices)
 
     @property
     def saving_share(self) -> float | None:
@@ -253,6 +293,8 @@ class Backtest:
             "cost_perfect": self.cost_perfect,
             "saving_share": self.saving_share,
             "saving_parts": self.saving_parts,
+            "shared_kwh": self.shared_kwh,
+            "shared_price": self.shared_price,
             "batteries": batteries,
             "devices": self.devices._asdict(),
             "request_price": self.request_price if self.requests else None,
@@ -261,9 +303,15 @@ class Backtest:
                 for outcome in self.requests
             ],
             "gap": {"plans": self.plan_gap, "cost_perfect": self.perfect_gap},
-            "sites": [vars(site) | {"saving": site.saving} for site in self.sites],
+            "sites": [site.summary() for site in self.sites],
             "violations": self.violations.summary(),
             "violations_alone": self.violations_alone.summary(),
+            "violations_own": self.violations_own.summary(),
+            "loading_max": {
+                "community": self.violations.highest_loading,
+                "alone": self.violations_alone.highest_loading,
+                "own": self.violations_own.highest_loading,
+            },
             "without_risk": without_risk,
             "margin_cost": None if without_risk is None else self.cost - without_risk["cost"],  # type: ignore[operator]
             "losses_kwh": self.violations.losses_kwh,
@@ -335,5 +383,5 @@ def _result_tables(result: Backtest) -> dict[str, pd.DataFrame]:
                 "violated": network.is_violated.astype(int),
             }
         ),
-        "members": pd.DataFrame([vars(site) | {"saving": site.saving} for site in result.sites]),
+        "members": pd.DataFrame([site.summary() for site in result.sites]),
     }

@@ -21,7 +21,7 @@ from veilgrid.billing.terms import POWER_MAX_KW, BillingTerms, Member
 from veilgrid.billing.totals import MeterSeries, compute_totals
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.meters.model import MeterOptions
+from veilgrid.scenario.meters.model import Meter, MeterOptions
 from veilgrid.scenario.meters.reader import read_meters
 from veilgrid.scenario.tariff.options import TariffOptions
 from veilgrid.tables.reader import Diagnostics, merge_repeated_findings
@@ -211,7 +211,7 @@ def bill(
     address_by_member = _read_addresses(addresses, terms, diagnostics)
     warnings = list(dict.fromkeys(merge_repeated_findings(diagnostics.warnings)))
     result = _compute(terms, series, substation_kwh, warnings, parties, seed)
-    result = _with_advances(with_addresses(result, address_by_member), contracts.advance_cents)
+    result = _with_details(with_addresses(result, address_by_member), contracts, matched)
     return replace(result, meters=tuple(understood), inputs=inputs)
 
 
@@ -224,10 +224,19 @@ def _read_addresses(
     return read_addresses(options.open_table(table, "addresses"), names, diagnostics)
 
 
-def _with_advances(result: Bill, advance_cents: Mapping[str, int]) -> Bill:
+def _with_details(result: Bill, contracts: Contracts, matched: Mapping[str, Meter]) -> Bill:
+    """Add what only a member's own statement shows: advance payments and metering points."""
+    points: list[tuple[str, ...]] = [() for _ in result.statements]
+    for connection in result.terms.connections():
+        if connection.name in matched:
+            points[connection.member] += matched[connection.name].metering_points
     statements = tuple(
-        msgspec.structs.replace(own, advance_cents=advance_cents.get(own.member, msgspec.UNSET))
-        for own in result.statements
+        msgspec.structs.replace(
+            statement,
+            advance_cents=contracts.advance_cents.get(statement.member, msgspec.UNSET),
+            stated_points=own_points or msgspec.UNSET,
+        )
+        for statement, own_points in zip(result.statements, points, strict=True)
     )
     return replace(result, statements=statements)
 

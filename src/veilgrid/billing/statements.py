@@ -93,6 +93,8 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     advance_cents
         The member's advance payments for the period, if the operator has stated any member's. They
         are not among the terms, which all members see.
+    stated_points
+        The metering points that the member's meter files state, if any.
     """
 
     format: str = STATEMENT_FORMAT
@@ -111,6 +113,7 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     issuer: Address | None = None
     recipient: Address | None = None
     advance_cents: int | msgspec.UnsetType = msgspec.UNSET
+    stated_points: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def prepaid_cents(self) -> int:
@@ -445,12 +448,15 @@ def make_bill(
     )
 
 
-def metering_points(member: Member) -> tuple[str, ...]:
-    """Return the meters that the terms name for a member, with its part of those that it shares."""
-    names = (
+def metering_points(statement: Statement, member: Member) -> tuple[str, ...]:
+    """Return a member's meters by the terms and by its files, with its part of shared ones."""
+    names = [
         own.meter if own.part is None else f"{own.meter} ({100 * own.part:g} %)"
         for own in member.assignments
-    )
+    ]
+    if statement.stated_points is not msgspec.UNSET:
+        listed = {own.meter for own in member.assignments}
+        names += [point for point in statement.stated_points if point not in listed]
     points = tuple(dict.fromkeys(names))
     return () if points == (member.name,) else points
 

@@ -23,7 +23,14 @@ from veilgrid.billing.sharing import SHARING_KEYS
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.control.sums import MIN_GROUP_SIZE
 from veilgrid.plan.schemes import SCHEMES
-from veilgrid.report.backtest_page import assumptions, check_folder, facts, headline, write_backtest
+from veilgrid.report.backtest_page import (
+    assumptions,
+    check_folder,
+    facts,
+    headline,
+    title_line,
+    write_backtest,
+)
 from veilgrid.report.plots.style import format_fixed
 
 BUNDLED_STREET = "street"
@@ -87,7 +94,7 @@ def _parse_faults(_context: object, _option: object, values: tuple[str, ...]) ->
 @click.option(
     "--members",
     type=click.Path(path_type=Path),
-    help="Table of members with their shares and their first and last days, as for `veilgrid "
+    help="Table of members with their shares, days and own prices, as for `veilgrid "
     "bill`. Default: every site, with equal shares.",
 )
 @click.option(
@@ -205,19 +212,20 @@ def _progress_bars() -> Iterator[replay.Progress]:
 
 def _print_result(result: Backtest) -> None:
     console = Console(highlight=False, markup=False)
-    console.print(f"{result.period.name}, {result.first_day} to {result.last_day}: {result.scheme}")
+    console.print(title_line(result, ", "))
     console.print(f"{headline(result)}.", style="bold")
     console.print(assumptions(result), style="dim")
     key_results = Table(box=None, show_header=False)
     for fact in facts(result):
         key_results.add_row(fact.label, Text(fact.value), Text(fact.detail, style="dim"))
     members = Table("member", box=None)
-    for title in ("cost", "alone", "saving against alone"):
+    columns = {"cost": "cost", "cost_alone": "alone", "saving": "saving against alone"}
+    if result.has_control:
+        columns["saving_own"] = "against own control"
+    for title in columns.values():
         members.add_column(title, justify="right")
     for site in result.sites[:PRINTED_MEMBERS_MAX]:
-        members.add_row(
-            Text(site.site), *map(format_fixed, (site.cost, site.cost_alone, site.saving))
-        )
+        members.add_row(Text(site.site), *(format_fixed(getattr(site, name)) for name in columns))
     console.print(key_results, "", members)
     if len(result.sites) > PRINTED_MEMBERS_MAX:
         console.print(f"and {len(result.sites) - PRINTED_MEMBERS_MAX} more members")

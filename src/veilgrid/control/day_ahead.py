@@ -39,7 +39,7 @@ from veilgrid.forecast.rolling import (
     take_intervals,
     whole_sessions,
 )
-from veilgrid.grid.contract import capped_sell_price, charges_of
+from veilgrid.grid.contract import CONTRACT_PRICES, capped_sell_price, charges_of
 from veilgrid.grid.day import Day
 from veilgrid.grid.devices import Device
 from veilgrid.grid.horizon import Horizon
@@ -52,8 +52,6 @@ ERROR_DAYS_MIN: Final = 3
 
 CONGESTION_TOLERANCE: Final = 0.02
 """A nodal price beyond the tariff by this fraction of the highest price indicates congestion."""
-
-_CONTRACT_PRICES: Final = ("buy", "sell", "import_fee", "export_fee")
 
 
 def error_block_length(hours: float) -> int:
@@ -301,7 +299,7 @@ def _with_next_prices(outlook: Scenario, count: int, next_day: Scenario) -> Scen
 
     def continued(record: Any, following: Any) -> Any:
         changes = {}
-        for name in _CONTRACT_PRICES:
+        for name in CONTRACT_PRICES:
             prices, published = getattr(record, name, None), getattr(following, name, None)
             if prices is not None and published is not None:
                 joined = [prices[:count], published, prices[count + len(published) :]]

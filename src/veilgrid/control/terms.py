@@ -5,6 +5,9 @@ common price ``x`` lies between the tariff's ``sell`` and its ``buy`` less the n
 energy. An owner's bill, however, has the community price in place of ``x``. Each site therefore
 imports at the higher of the two prices and exports at the lower one, so that a device trades with
 the neighbours only if both the community and its owner gain.
+
+A member's own supplier bills only the energy that is not shared. Its prices therefore count at the
+steps at which the community imports or exports, and at no step between them.
 """
 
 from dataclasses import dataclass, field, replace
@@ -90,10 +93,14 @@ class SiteTerms:
         The tariff at the substation.
     import_price, export_price
         The charges of the site's contract for each unit that passes its meter.
+    unshared_import, unshared_export
+        The parts of these that are due only on energy that is not shared.
     network_fee
-        The fee on shared energy.
+        The site's fee on shared energy.
     community_price
         The price of shared energy, or None if it is dynamic.
+    received_price, supplied_price
+        The site's own prices in its place; NaN where it has none.
     demand_ratio : in [0, 1]
         The expected ratio of the members' demand to their feed-in while the community exports. It
         sets the dynamic price.
@@ -114,8 +121,12 @@ class SiteTerms:
     export_price: Floats
     lower: Floats
     upper: Floats
+    unshared_import: Floats | float = 0.0
+    unshared_export: Floats | float = 0.0
     network_fee: Floats | float = 0.0
     community_price: Floats | None = field(default=None, repr=False)
+    received_price: Floats | float = np.nan
+    supplied_price: Floats | float = np.nan
     demand_ratio: Floats | float = 0.0
     is_trading: bool = True
     exchange_import_max: Floats | float = np.inf
@@ -142,13 +153,23 @@ class SiteTerms:
             community_price = (buy + sell) / 2.0
         elif rules.price != "dynamic":
             community_price = zeros + rules.price * unit_kwh
+
+        def own(prices: Floats | None, default: float) -> Floats | float:
+            if prices is None:
+                return default
+            return np.where(np.isnan(prices), default, prices * (hours * base_mva))
+
         return cls(
             buy=buy,
             sell=sell,
             import_price=charges.import_price * (hours * base_mva),
             export_price=charges.export_price * (hours * base_mva),
-            network_fee=rules.network_fee * unit_kwh,
+            unshared_import=charges.unshared_import * (hours * base_mva),
+            unshared_export=charges.unshared_export * (hours * base_mva),
+            network_fee=own(charges.sharing_fee, rules.network_fee * unit_kwh),
             community_price=community_price,
+            received_price=own(charges.received_price, np.nan),
+            supplied_price=own(charges.supplied_price, np.nan),
             is_trading=rules.key != "static",
             lower=zeros - charges.export_max_mw / base_mva,
             upper=zeros + charges.import_max_mw / base_mva,
@@ -176,7 +197,8 @@ class SiteTerms:
     @cached_property
     def has_wedge(self) -> np.ndarray:
         """Whether fees make energy from a neighbour dearer than the site's own, (interval,)."""
-        has_fees = self.import_price + self.export_price + self.network_fee > 0.0
+        fees = self.import_price + self.export_price + self.network_fee
+        has_fees = np.maximum(fees, fees - self.unshared_import - self.unshared_export) > 0.0
         return np.asarray(has_fees | (not self.is_trading))
 
     @property
@@ -209,15 +231,22 @@ class SiteTerms:
             # At a negative selling price, generation is curtailed until that is the case.
             ratio = np.where(sell < 0.0, 1.0, np.reshape(self.demand_ratio, (-1, 1)))
             paid[:, SURPLUS_STEP - BUY_STEP :] = sell + ratio * (high - sell)
-            earned = np.maximum(high - TRADING_MARGIN * np.abs(buy), sell)
+            credited = high
         else:
-            paid = np.clip(self.community_price[:, np.newaxis], sell, high)
-            earned = np.maximum(paid - TRADING_MARGIN * np.abs(buy), sell)
+            paid = credited = np.clip(self.community_price[:, np.newaxis], sell, high)
+
+        def own_or(own: Floats | float, default: Floats) -> Floats:
+            column = np.reshape(own, (-1, 1))
+            return np.where(np.isnan(column), default, np.clip(column, sell, high))
+
+        paid, credited = own_or(self.received_price, paid), own_or(self.supplied_price, credited)
+        earned = np.maximum(credited - TRADING_MARGIN * np.abs(buy), sell)
         scale = self.price_scale[:, np.newaxis]
         # Where an owner is indifferent, its devices follow the community.
         tie_break = TIE_BREAK * scale * np.append(1.0 - 2.0 * _FRACTIONS, -1.0)
         importing = np.maximum(common, paid) + fee + self.import_price[:, np.newaxis] + tie_break
         exporting = np.minimum(common, earned) - self.export_price[:, np.newaxis] + tie_break
+        importing, exporting = self._without_supplier_on_shared(importing, exporting)
         highest = np.maximum(importing[:, :1], exporting[:, :1])
         scarcity = np.maximum(scale * _SCARCITY_PRICES, highest)
 
@@ -227,6 +256,26 @@ class SiteTerms:
             )
 
         return with_limit_steps(importing), with_limit_steps(exporting)
+
+    def _without_supplier_on_shared(
+        self, importing: Floats, exporting: Floats
+    ) -> tuple[Floats, Floats]:
+        """Remove the supplier's surcharges from the steps at which all energy is shared.
+
+        A demand curve needs prices that fall along the steps. A supplier that is better than the
+        community therefore bounds the prices of the other steps.
+        """
+        if not self.is_trading or not (
+            np.any(self.unshared_import) or np.any(self.unshared_export)
+        ):
+            return importing, exporting
+        importing, exporting = importing.copy(), exporting.copy()
+        importing[:, 1:] -= np.reshape(self.unshared_import, (-1, 1))
+        exporting[:, :-1] += np.reshape(self.unshared_export, (-1, 1))
+        return (
+            np.minimum.accumulate(importing, axis=1),
+            np.maximum.accumulate(exporting[:, ::-1], axis=1)[:, ::-1],
+        )
 
 
 def site_terms(scenario: Scenario, day: Day, rules: SharingRules | None = None) -> list[SiteTerms]:

@@ -15,6 +15,7 @@ measures net power, so a site either imports or exports
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
+from typing import Final
 
 import numpy as np
 from scipy import sparse
@@ -23,6 +24,13 @@ from veilgrid.grid.constraint_builder import Block, BlockBuilder, assemble_block
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId, Floats
 from veilgrid.grid.site import Site
+
+CONTRACT_PRICES: Final = (
+    *("buy", "sell", "import_fee", "export_fee"),
+    *("unshared_import_surcharge", "unshared_export_surcharge"),
+    *("received_price", "supplied_price", "sharing_fee"),
+)
+"""The fields of :class:`Contract` that are series of prices."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -35,6 +43,11 @@ class Contract:
         The site's own tariff, or ``None`` for the substation's.
     import_fee, export_fee : (interval,), currency/MWh, or None
         Grid fees, taxes and levies on the site's import and export, or ``None``.
+    unshared_import_surcharge, unshared_export_surcharge : (interval,), currency/MWh, or None
+        What the site's own supplier makes energy that is not shared dearer than the common tariff.
+        A plan does not know how much is shared, so it counts them on all energy.
+    received_price, supplied_price, sharing_fee : (interval,), currency/MWh, or None
+        The site's own prices of shared energy and its fee on it; NaN where the community's apply.
     peak_price : currency/MW, >= 0
         The demand charge on the highest import within the horizon.
     peak_reached_mw : >= 0
@@ -55,6 +68,11 @@ class Contract:
     sell: Floats | None = field(default=None, repr=False)
     import_fee: Floats | None = field(default=None, repr=False)
     export_fee: Floats | None = field(default=None, repr=False)
+    unshared_import_surcharge: Floats | None = field(default=None, repr=False)
+    unshared_export_surcharge: Floats | None = field(default=None, repr=False)
+    received_price: Floats | None = field(default=None, repr=False)
+    supplied_price: Floats | None = field(default=None, repr=False)
+    sharing_fee: Floats | None = field(default=None, repr=False)
     peak_price: float = 0.0
     peak_reached_mw: float = 0.0
     import_max_mw: float = math.inf
@@ -79,7 +97,7 @@ class Contract:
     @property
     def has_only_phase_or_fuse(self) -> bool:
         """True if the contract states only a phase or a fuse, and so needs no meter variables."""
-        series = (self.buy, self.sell, self.import_fee, self.export_fee)
+        series = (getattr(self, name) for name in CONTRACT_PRICES)
         has_no_prices = all(prices is None for prices in series) and not self.peak_price
         is_unlimited = np.isinf(self.import_cap_mw).all() and np.isinf(self.export_cap_mw).all()
         return has_no_prices and bool(is_unlimited) and (bool(self.phase) or self.fuse_a < math.inf)
@@ -92,12 +110,20 @@ class Charges:
     Attributes
     ----------
     import_price, export_price : (interval,), currency/MWh imported or exported
+    unshared_import, unshared_export : (interval,), currency/MWh
+        The parts of these that the bill charges only on energy that is not shared.
+    received_price, supplied_price, sharing_fee
     peak_price, peak_reached_mw, import_max_mw, export_max_mw
         As in :class:`Contract`.
     """
 
     import_price: Floats
     export_price: Floats
+    unshared_import: Floats | float = 0.0
+    unshared_export: Floats | float = 0.0
+    received_price: Floats | None = None
+    supplied_price: Floats | None = None
+    sharing_fee: Floats | None = None
     peak_price: float = 0.0
     peak_reached_mw: float = 0.0
     import_max_mw: float | Floats = math.inf
@@ -127,9 +153,18 @@ def _charges(contract: Contract, buy: Floats, sell: Floats) -> Charges:
     site_sell = sell if contract.sell is None else contract.sell
     import_fee = 0.0 if contract.import_fee is None else contract.import_fee
     export_fee = 0.0 if contract.export_fee is None else contract.export_fee
+    unshared_import, unshared_export = (
+        0.0 if surcharge is None else surcharge
+        for surcharge in (contract.unshared_import_surcharge, contract.unshared_export_surcharge)
+    )
     return Charges(
-        import_price=site_buy - buy + import_fee,
-        export_price=capped_sell_price(buy, sell) - site_sell + export_fee,
+        import_price=site_buy - buy + import_fee + unshared_import,
+        export_price=capped_sell_price(buy, sell) - site_sell + export_fee + unshared_export,
+        unshared_import=unshared_import,
+        unshared_export=unshared_export,
+        received_price=contract.received_price,
+        supplied_price=contract.supplied_price,
+        sharing_fee=contract.sharing_fee,
         peak_price=contract.peak_price,
         peak_reached_mw=contract.peak_reached_mw,
         import_max_mw=contract.import_cap_mw,

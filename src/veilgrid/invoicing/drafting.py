@@ -137,7 +137,7 @@ def with_checked_recipients(
     """
     invoiced = known_recipients(
         [{i.member: i.recipient.address.name for i in other.invoices} for other in own],
-        [source.confirmed_names for source in (*revisions, *own)],
+        [closed.confirmed_names for closed in revisions] + [other.confirmed_names for other in own],
     )
     members = [invoice.member for invoice in batch.invoices]
     members += [payment.member for payment in batch.payments if payment.file]
@@ -190,7 +190,7 @@ def _invoice(
         has_mean_prices=has_mean_prices(terms, member),
         file_name=f"{number}{statement.file_stem.removeprefix(statement.number)}.pdf",
         prepaid_cents=statement.prepaid_cents,
-        metering_points=metering_points(member),
+        metering_points=metering_points(statement, member),
     )
 
 

@@ -7,7 +7,7 @@ network limit; ``without_risk`` is the same backtest without the margins that en
 """
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -97,11 +97,13 @@ def headline(result: Backtest) -> str:
         f"{_format_money(result, abs(saving))} "
         f"in {days} day{'s' * (days > 1)} against its members staying alone"
     )
-    if saving < 0.0 or result.saving_share is None:
+    if saving < 0.0 or result.saving_share is None or not result.has_control:
         return text
     if result.requests:  # Perfect foresight has no such income, so a share would mislead.
         return f"{text}, including the payments for requests"
-    return f"{text}, {100 * result.saving_share:.1f} % of what perfect foresight would save"
+    is_rounding = 0.0 < result.cost_perfect - result.cost <= 0.01 * len(result.sites)
+    share = 1.0 if is_rounding else result.saving_share
+    return f"{text}, {100 * share:.1f} % of what perfect foresight would save"
 
 
 def assumptions(result: Backtest) -> str:
@@ -111,8 +113,12 @@ def assumptions(result: Backtest) -> str:
     price = f"the {rule} price" if isinstance(rule, str) else f"{rule:g} {currency}/kWh"
     fee = f"a network fee of {rules.network_fee:g} {currency}/kWh"
     fee = fee if rules.network_fee else "no network fee"
-    parts = [
-        _HARDWARE_TEXTS[result.hardware],
+    buy, sell = (
+        _price_text(prices, currency) for prices in (result.period.buy, result.period.sell)
+    )
+    parts = [_HARDWARE_TEXTS[result.hardware]] if result.has_control else []
+    parts += [
+        f"grid prices of {buy} for buying and {sell} for feed-in",
         f"sharing by the {rules.key} key at {price} with {fee}",
     ]
     wear = [
@@ -129,46 +135,88 @@ def assumptions(result: Backtest) -> str:
     return f"This assumes {'; '.join(parts)}."
 
 
+def _price_text(prices: Floats, currency: str) -> str:
+    """Return a price or the range of prices, which are given per MWh, as a text per kWh."""
+    ends = dict.fromkeys(f"{price / 1e3:.4g}" for price in (prices.min(), prices.max()))
+    return f"{' to '.join(ends)} {currency}/kWh"
+
+
+def title_line(result: Backtest, separator: str) -> str:
+    """Return the name, the days and, if any device is controlled, the scheme and the risk."""
+    parts = [result.period.name, f"{result.first_day} to {result.last_day}"]
+    if result.has_control:
+        parts.append(f"scheme {result.scheme}")
+    if result.risk is not None:
+        parts.append(f"risk {result.risk:g}")
+    return separator.join(parts)
+
+
 def facts(result: Backtest) -> list[Fact]:
     """Return the key results, for the report and the terminal."""
-    forecast, violations = result.forecast.summary(), result.violations
-    gaining_count = sum(site.saving > 0.005 for site in result.sites)
-    losing = [site.site for site in result.sites if site.saving < -0.005]
-    gaps = f"the optimum is at most {_format_money(result, result.perfect_gap)} lower"
-    items = [
-        Fact(
-            "Cost", _format_money(result, result.cost), "bills, contract charges and device costs"
-        ),
-        Fact(
-            "Alone",
-            _format_money(result, result.cost_alone),
-            "batteries follow their own meter, and nothing is shared",
-        ),
-        Fact(
-            "Perfect foresight",
-            _format_money(result, result.cost_perfect),
-            gaps if result.perfect_gap >= 0.005 else "within network limits",
-        ),
+    has_extras = any(site.contract_cost or site.device_cost for site in result.sites)
+    cost = "bills, contract charges and device costs" if has_extras else "the members' bills"
+    alone = "nothing is shared"
+    if result.batteries is not None:
+        alone = f"batteries follow their own meter, and {alone}"
+    drawn = sum(site.drawn_kwh for site in result.sites)
+    fed_in = sum(site.fed_in_kwh for site in result.sites)
+    shared = f"of {drawn:,.2f} kWh drawn and {fed_in:,.2f} kWh fed in"
+    if result.shared_price is not None:
+        shared += f", at {result.shared_price:.4f} {result.period.currency}/kWh on average"
+    return [
+        Fact("Cost", _format_money(result, result.cost), cost),
+        Fact("Alone", _format_money(result, result.cost_alone), alone),
+        Fact("Shared energy", f"{result.shared_kwh:,.2f} kWh", shared),
+        _gain_fact("Better off than alone", {site.site: site.saving for site in result.sites}),
+        *(_control_facts(result) if result.has_control else ()),
+        *_request_facts(result),
+        *_network_facts(result),
+    ]
+
+
+def _gain_fact(label: str, savings: Mapping[str, float]) -> Fact:
+    gaining_count = sum(saving > 0.005 for saving in savings.values())
+    losing = [name for name, saving in savings.items() if saving < -0.005]
+    detail = f"members; worse off: {format_names(losing)}" if losing else "members"
+    return Fact(label, f"{gaining_count} of {len(savings)}", detail, "bad" if losing else "")
+
+
+def _control_facts(result: Backtest) -> list[Fact]:
+    forecast = result.forecast.summary()
+    perfect = "the cost if all readings were known in advance"
+    if result.perfect_gap >= 0.005:
+        perfect = f"the optimum is at most {_format_money(result, result.perfect_gap)} lower"
+    elif not Limits.of(result.period.network).are_absent:
+        perfect = "within network limits"
+    own_savings = {site.site: site.saving_own for site in result.sites}
+    return [
+        Fact("Perfect foresight", _format_money(result, result.cost_perfect), perfect),
         *(
             Fact(label, _format_money(result, result.saving_parts[part]), detail)
             for part, (label, detail) in _SAVING_PARTS.items()
         ),
-        Fact(
-            "Better off than alone",
-            f"{gaining_count} of {len(result.sites)}",
-            f"members; worse off: {format_names(losing)}" if losing else "members",
-            "bad" if losing else "",
-        ),
+        _gain_fact("Better off than with own control", own_savings),
         *_device_facts(result),
-        *_request_facts(result),
         Fact(
             "Forecast error",
             f"{forecast['mae_kw']:,.1f} kW",
             f"mean absolute; repeating yesterday gives {forecast['mae_persistence_kw']:,.1f} kW",
         ),
     ]
+
+
+def _network_facts(result: Backtest) -> list[Fact]:
+    violations = result.violations
+    items: list[Fact] = []
     if Limits.of(result.period.network).are_absent and not violations.intervals:
         return items
+    if (loading := violations.highest_loading) is not None:
+        own, alone = (
+            100 * (run.highest_loading or 0.0)
+            for run in (result.violations_own, result.violations_alone)
+        )
+        detail = f"of a line or transformer; {own:.0f} % with own control, {alone:.0f} % alone"
+        items.append(Fact("Highest loading", f"{100 * loading:.0f} %", detail))
     value = f"{100 * violations.share:.2f} %"
     detail = f"{violations.intervals:,} intervals; {result.violations_alone.intervals:,} alone"
     verdict = "bad" if violations.share > (result.risk or 0.0) else "good"
@@ -219,13 +267,15 @@ def _device_facts(result: Backtest) -> list[Fact]:
 def render_backtest(result: Backtest) -> str:
     """Render the report as one self-contained page."""
     period = result.period
-    charts = [plot_cumulative_saving(result), _plot_member_savings(result), _plot_forecast(result)]
+    charts = [plot_cumulative_saving(result), _plot_member_savings(result)]
+    if result.has_control:
+        charts.append(_plot_forecast(result))
     return render_page(
         "backtest.html.j2",
         charts + _plot_network(result),
         title=f"{period.name}: backtest",
-        overline=f"{period.name} · {result.first_day} to {result.last_day} · scheme {result.scheme}"
-        + ("" if result.risk is None else f" · risk {result.risk:g}"),
+        overline=title_line(result, " · "),
+        has_control=result.has_control,
         headline=headline(result),
         assumptions=assumptions(result),
         facts=facts(result),
@@ -273,13 +323,16 @@ def plot_cumulative_saving(result: Backtest) -> Chart:
         return np.append(0.0, np.add.reduceat(result.costs_alone - costs, starts).cumsum())
 
     data = [
-        _line_trace(
-            days, saved(result.costs_perfect), "perfect foresight", "@line2", line={"dash": "dot"}
-        ),
         _line_trace(days, saved(result.costs), "community", "@plan"),
         _line_trace(days, saved(result.costs_alone), "alone", "@uncontrolled"),
     ]
-    caption = "Each day was planned and controlled without any knowledge of later readings."
+    caption = "The saving comes from sharing the metered energy."
+    if result.has_control:
+        perfect = saved(result.costs_perfect)
+        data.insert(
+            0, _line_trace(days, perfect, "perfect foresight", "@line2", line={"dash": "dot"})
+        )
+        caption = "Each day was planned and controlled without any knowledge of later readings."
     unit = axis(f"saving ({escape_label(result.period.currency)})")
     return _make_chart(
         "saving", "Cumulative saving against staying alone", caption, data, yaxis=unit
@@ -335,6 +388,8 @@ def _plot_network(result: Backtest) -> list[Chart]:
         ("community", "@plan", result.violations),
         ("alone", "@uncontrolled", result.violations_alone),
     ]
+    if result.has_control:
+        runs.append(("own control", "@line2", result.violations_own))
     if result.violations_without_risk is not None:
         runs.append(("without --risk", "@line1", result.violations_without_risk))
     network, charts = result.period.network, []

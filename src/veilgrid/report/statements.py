@@ -133,7 +133,7 @@ def statement_html(statement: Statement, terms: BillingTerms) -> str:
         line_vat_percent=lambda line: line_vat_percent(line, terms),
         baseline=saving_baseline(terms),
         has_mean_prices=has_mean_prices(terms, member),
-        metering_points=metering_points(member),
+        metering_points=metering_points(statement, member),
         labels=LABELS,
         key_description=KEY_DESCRIPTIONS[terms.key],
     )

@@ -23,6 +23,7 @@ from veilgrid.billing.sharing import SHARING_KEYS
 from veilgrid.billing.statements import Bill, saving_baseline
 from veilgrid.billing.terms import POWER_MAX_KW
 from veilgrid.cli.billing.invoice import document_options, print_invoices, resumable
+from veilgrid.cli.billing.questions import with_answers
 from veilgrid.cli.billing.tariff_options import tariff_options
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.errors import InputError
@@ -162,7 +163,9 @@ def bill(
     """
     for name in ("direction", "buy", "sell", "price_column", "price_unit"):
         options[name] = options[name] or ""
-    result = run.bill(parties=parties or 0, archive=out, change_terms=change_terms, **options)
+    result = with_answers(
+        lambda: run.bill(parties=parties or 0, archive=out, change_terms=change_terms, **options)
+    )
     is_closed = out is not None and (out / result.terms.period()).exists()
     confirmations = (MISSING_OPTION,) if is_closed else (MISSING_OPTION, LAST_DAY_OPTION)
     unconfirmed = [warning for warning in result.remarks if warning.where in confirmations]
