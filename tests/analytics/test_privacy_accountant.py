@@ -9,6 +9,7 @@ import numpy.typing as npt
 import pytest
 from scipy import stats
 
+from tests.support.table_sampler import sample_committee_table
 from veilgrid.analytics.dp.accountant import (
     Charge,
     calibrate_sigma,
@@ -20,10 +21,9 @@ from veilgrid.analytics.dp.accountant import (
     zcdp_delta,
     zcdp_rho,
 )
-from veilgrid.analytics.dp.sampler import sample_from_table, skellam
 from veilgrid.errors import InputError
-from veilgrid.mpc import noise
 from veilgrid.secret import SeededRandomness
+from veilgrid.source.noise import skellam
 
 Outcomes = npt.NDArray[Any]
 
@@ -180,14 +180,12 @@ def _cells(outcomes: Outcomes) -> npt.NDArray[np.int64]:
 
 
 def gaussian_release(sigma: float, value: int, seed: int) -> Outcomes:
-    lowest, limits = noise.gaussian_thresholds(sigma)
-    scaled = [limit << 2 for limit in limits] + [2**64]
-    return value + sample_from_table(SeededRandomness(seed), lowest, scaled, 64, SAMPLES)
+    return value + sample_committee_table(sigma, SAMPLES, seed)
 
 
 def skellam_release(sigma: float, value: int, seed: int) -> Outcomes:
     variance = Fraction(sigma).limit_denominator() ** 2
-    return value + skellam(SeededRandomness(seed), variance, SAMPLES)
+    return value + np.array(skellam(SeededRandomness(seed), variance, SAMPLES))
 
 
 RELEASES = {"gaussian": gaussian_release, "skellam": skellam_release}

@@ -10,12 +10,12 @@ import pytest
 
 from veilgrid.analytics.aggregate.query import AggregateSpec, Source
 from veilgrid.analytics.aggregate.readings import Readings
+from veilgrid.analytics.aggregate.run import TableAggregate
 from veilgrid.analytics.api.aggregate import aggregate
 from veilgrid.analytics.dp.accountant import Charge
 from veilgrid.analytics.dp.mechanisms import Budget, DailyAllowance
 from veilgrid.analytics.dp.run import PrivacySettings, private_aggregate
 from veilgrid.analytics.local_committee import CommitteeConfig
-from veilgrid.analytics.reputation.weights import ReputationSettings
 from veilgrid.cli import main
 from veilgrid.errors import InputError
 
@@ -36,11 +36,9 @@ def released(
     function: str, privacy: PrivacySettings, count: int = 30, **changed: Any
 ) -> tuple[dict[str, Any], list[str]]:
     notices: list[str] = []
-    question = AggregateSpec(function=function, **changed)
-    read = readings(count)
-    report, _ = private_aggregate(
-        read, question, privacy, HERE, ReputationSettings(), notices.append
-    )
+    spec = AggregateSpec(function=function, noise=privacy.noise, **changed)
+    table = TableAggregate(readings(count), spec, HERE)
+    report, _ = private_aggregate(table, table.inputs.round_.noise, privacy, notices.append)
     return report, notices
 
 
@@ -66,11 +64,11 @@ def test_a_noisy_result_states_its_guarantee(function: str) -> None:
 
 
 @pytest.mark.parametrize("function", ["median", "trimmed-mean", "cvar"])
-def test_results_from_a_noisy_histogram_lie_within_the_bounds(function: str) -> None:
+def test_results_from_a_noisy_search_lie_within_the_bounds(function: str) -> None:
     report, _ = released(function, PrivacySettings(epsilon=8.0, delta=1e-3), 60)
     assert 0 <= report["value"] <= 10
-    assert report["privacy"]["noise_unit"] == "devices a bin"
-    assert report["method"] == "noisy histogram"
+    assert report["privacy"]["noise_unit"] == "devices a count"
+    assert report["method"].startswith("noisy")
 
 
 def test_the_delta_of_many_devices_is_small() -> None:
@@ -117,7 +115,6 @@ def test_invalid_options_are_reported_together() -> None:
         "--delta",
         "--noise",
         "--day",
-        "--history",
     }
 
 

@@ -8,19 +8,19 @@ import numpy.typing as npt
 import pytest
 from scipy import stats
 
+from tests.support.table_sampler import sample_committee_table
 from veilgrid.analytics.dp.mechanisms import tail_bound
-from veilgrid.analytics.dp.sampler import (
-    RandomBits,
-    discrete_gaussian,
-    poisson_cdf_table,
-    sample_from_table,
-    skellam,
-)
 from veilgrid.errors import InputError
 from veilgrid.mpc import noise
 from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.shares import Shares
 from veilgrid.secret import SeededRandomness
+from veilgrid.source.noise import (
+    RandomBits,
+    discrete_gaussian,
+    poisson_cdf_table,
+    skellam,
+)
 
 MILLION = 1_000_000
 Draws = npt.NDArray[np.int64]
@@ -55,15 +55,13 @@ def p_value(draws: Draws, pmf: Callable[[Draws], npt.NDArray[np.float64]]) -> fl
 @pytest.mark.parametrize("sigma", [0.7, 4.2, 90.0])
 def test_a_million_table_draws_are_discrete_gaussian(sigma: float) -> None:
     """A wrong threshold in the committee's 62-bit table would show in one of the cells."""
-    lowest, limits = noise.gaussian_thresholds(sigma)
-    scaled = [limit << 2 for limit in limits] + [2**64]
-    draws = sample_from_table(SeededRandomness(1), lowest, scaled, 64, MILLION)
+    draws = sample_committee_table(sigma, MILLION, 1)
     assert p_value(draws, lambda values: gaussian_pmf(sigma, values)) > 1e-4
 
 
 @pytest.mark.parametrize("variance", [Fraction(1, 3), Fraction(9), Fraction(250_001, 10)])
 def test_a_million_skellam_draws_pass_chi_square(variance: Fraction) -> None:
-    draws = skellam(SeededRandomness(2), variance, MILLION)
+    draws = np.array(skellam(SeededRandomness(2), variance, MILLION))
     half = float(variance) / 2
     assert p_value(draws, lambda values: stats.skellam.pmf(values, half, half)) > 1e-4
 
@@ -81,7 +79,7 @@ def test_rejection_draws_the_same_distribution_as_the_table(variance: Fraction) 
 
 def test_the_chi_square_finds_a_slightly_wrong_scale() -> None:
     """The test must be able to fail: three per cent too little variance is seen."""
-    draws = skellam(SeededRandomness(4), Fraction(99, 10) * Fraction(97, 100), MILLION)
+    draws = np.array(skellam(SeededRandomness(4), Fraction(99, 10) * Fraction(97, 100), MILLION))
     assert p_value(draws, lambda values: stats.skellam.pmf(values, 4.95, 4.95)) < 1e-6
 
 
@@ -95,27 +93,6 @@ def test_poisson_limits_agree_with_scipy_to_its_full_precision() -> None:
         assert limits[-1] == 2**128
 
 
-def test_a_draw_on_a_limit_is_decided_by_further_bits() -> None:
-    """64 bits alone would round the distribution, so ties consume further bits."""
-
-    class Fixed:
-        is_deterministic = True
-
-        def __init__(self, *parts: bytes) -> None:
-            self.parts = list(parts)
-
-        def random_bytes(self, count: int) -> bytes:
-            part = self.parts.pop(0)
-            assert len(part) == count
-            return part
-
-    limit = (5 << 64) + 1000
-    below = Fixed((5).to_bytes(8, "little"), (999).to_bytes(8, "little"))
-    above = Fixed((5).to_bytes(8, "little"), (1000).to_bytes(8, "little"))
-    assert sample_from_table(below, 0, [limit, 2**128], 128, 1).tolist() == [0]
-    assert sample_from_table(above, 0, [limit, 2**128], 128, 1).tolist() == [1]
-
-
 def test_whole_numbers_are_uniform() -> None:
     bits = RandomBits(SeededRandomness(5))
     observed = np.bincount([bits.uniform_below(6) for _ in range(30_000)], minlength=6)
@@ -127,7 +104,7 @@ def test_no_sampler_computes_with_floating_point() -> None:
     import ast
     import inspect
 
-    from veilgrid.analytics.dp import sampler
+    from veilgrid.source import noise as sampler
 
     tree = ast.parse(inspect.getsource(sampler))
     for node in ast.walk(tree):

@@ -1,85 +1,63 @@
 """A differentially private round: calibration, revealed values and malicious participants."""
 
 import math
+from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
+from scipy import stats
 
-from veilgrid.analytics.dp import program
-from veilgrid.analytics.dp.mechanisms import (
-    MODES,
-    Guarantee,
-    Participants,
-    default_delta,
-    plan_noise,
-    release_warnings,
+from tests.support.cleartext_aggregate import (
+    encode_all,
+    estimate_of,
+    evaluate,
+    noisy_round,
+    sources_of,
 )
-from veilgrid.analytics.dp.query import (
-    CalibratedQuery,
-    PrivateSource,
-    calibrate,
-    decode_statistic,
-    histogram_statistic,
-    predict_error,
-)
+from veilgrid.analytics.aggregate.program import AggregateRound
+from veilgrid.analytics.aggregate.query import NoiseSpec, Source
+from veilgrid.analytics.dp.estimate import predict_error
+from veilgrid.analytics.dp.mechanisms import MODES, Guarantee, choose_rounding
+from veilgrid.analytics.inputs.readings import read_readings
+from veilgrid.analytics.inputs.table import open_table
 from veilgrid.analytics.local_committee import run_round
 from veilgrid.errors import InputError, RunAborted
 from veilgrid.mpc.cleartext import CleartextEngine
-from veilgrid.mpc.inputs.batch import cleartext_batch
+from veilgrid.mpc.field.fields import decode
 from veilgrid.mpc.session.run_local import Committee
-from veilgrid.secret import SeededRandomness
 
-PROMISE = Guarantee(1.0, 1e-6)
-
-
-def fleet(count: int, upper: int = 10_000) -> tuple[list[PrivateSource], dict[str, int]]:
-    generator = np.random.default_rng(7)
-    sources = [PrivateSource(f"s{k}", 0, upper, 1 + k % 3) for k in range(count)]
-    values = {source.name: int(generator.integers(0, upper + 1)) for source in sources}
-    return sources, values
+LIARS = Path(__file__).parents[3] / "shared" / "sources" / "liars.csv"
+SUPERMAJORITY = (7, 4)
 
 
-def round_of(question: CalibratedQuery, values: dict[str, int], **changed: Any) -> dict[str, Any]:
+def readings(count: int) -> np.ndarray:
+    return np.random.default_rng(7).uniform(0, 10, count).round(3)
+
+
+def on_shares(round_: AggregateRound, inputs: Any, **changed: Any) -> dict[str, Any]:
     """Let the parties compute in this process; ``changed`` replaces inputs by name."""
-    participants = question.participants
-    names = program.list_clients(question)
-    inputs: dict[str, Any] = dict(program.encode_inputs(question, values, SeededRandomness(9)))
-    inputs.update(changed)
-    committee = Committee.fresh(participants.parties, participants.degree, b"private", 11)
-    ordered = {name: inputs.get(name) for name in names}
-    return run_round(program.NoisyRound(question, 2), committee, ordered).result
+    by_name = dict(zip(round_.clients, inputs, strict=True)) | changed
+    committee = Committee.fresh(round_.parties, round_.degree, b"private", 11)
+    return run_round(round_, committee, by_name).result
 
 
-def numbers_of(result: dict[str, Any]) -> list[int]:
-    return [int(text) for text in result["numbers"]]
-
-
-def in_the_clear(question: CalibratedQuery, values: dict[str, int], seed: int) -> list[int]:
-    """Compute the same function in cleartext, on the inputs that the devices would send."""
-    plain, inputs = (
-        CleartextEngine(seed),
-        program.encode_inputs(question, values, SeededRandomness(seed)),
-    )
-    rows = np.array(list(inputs.values()))
-    batch = cleartext_batch(plain, program.input_layout(question), rows, list(inputs))
-    return plain.run(program.release_statistic(plain, question, batch))
-
-
-@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize(
+    ("mode", "committee"), [*((mode, (3, 1)) for mode in MODES), ("devices", SUPERMAJORITY)]
+)
 @pytest.mark.parametrize("function", ["sum", "mean", "weighted-mean"])
-def test_the_error_has_the_standard_deviation_that_was_printed(mode: str, function: str) -> None:
+def test_the_error_has_the_standard_deviation_that_was_printed(
+    mode: str, committee: tuple[int, int], function: str
+) -> None:
     """People decide by the predicted error before anything is released."""
-    sources, values = fleet(40)
-    question = calibrate(function, sources, PROMISE, Participants(40), mode=mode)
-    weights = question.weights
-    truth = sum(weights[name] * value for name, value in values.items())
-    scale = 1 if function == "sum" else sum(weights.values())
-    errors = []
-    for seed in range(60):
-        numbers = in_the_clear(question, values, seed)
-        errors.append(decode_statistic(question, numbers, list(values)) - truth / scale)
-    spread = question.plan.noise_sd / scale
+    round_, values = noisy_round(function, sources_of(40), mode, 1.0, committee), readings(40)
+    truth = values.sum() if function == "sum" else np.average(values, weights=round_.noise.weights)
+    results = [estimate_of(round_, values, seed) for seed in range(60)]
+    errors = [estimate.value - truth for estimate, _ in results]
+    spread = results[0][1]["noise_sd"]
+    printed = float(round_.describe_noise()[0].split()[3].rstrip(","))
+    assert printed == pytest.approx(spread, rel=0.01)
     assert abs(np.mean(errors)) < 4.5 * spread / math.sqrt(60)
     assert 0.7 < np.std(errors) / spread < 1.35
 
@@ -87,221 +65,202 @@ def test_the_error_has_the_standard_deviation_that_was_printed(mode: str, functi
 @pytest.mark.parametrize("mode", MODES)
 def test_only_readings_within_their_bounds_count(mode: str) -> None:
     """Readings at the bounds, missing readings and readings out of bounds are told apart."""
-    sources, values = fleet(12)
-    values |= {"s0": 0, "s1": 10_000, "s3": 10_001, "s4": -5}
-    del values["s5"]
-    question = calibrate("weighted-mean", sources, PROMISE, Participants(12), mode=mode)
-    result = round_of(question, values)
-    refused = {"s5"} if mode == "local" else {"s3", "s4", "s5"}
-    assert set(result["flags"]) == refused
-    clipped = {k: min(max(v, 0), 10_000) for k, v in values.items() if k not in refused}
-    assert sorted(result["clients"]) == sorted(clipped)
-    weights = question.weights
-    mass = sum(weights[k] for k in clipped)
-    truth = sum(weights[k] * v for k, v in clipped.items()) / mass
-    estimate = decode_statistic(question, numbers_of(result), result["clients"])
-    assert abs(estimate - truth) < 6 * question.plan.noise_sd / mass
+    round_, values = noisy_round("weighted-mean", sources_of(12), mode), readings(12)
+    values[[0, 1, 3, 4]] = 0, 10, 10.001, -0.005
+    output = on_shares(round_, encode_all(round_, values, 9), s5=None)
+    rejected = {"s5"} if mode == "local" else {"s3", "s4", "s5"}
+    assert set(output["flags"]) == rejected
+    rows = [row for row in range(12) if f"s{row}" not in rejected]
+    assert output["counted"] == rows
+    truth = np.average(values[rows].clip(0, 10), weights=round_.noise.weights[rows])
+    estimate, privacy = round_.decode(output)
+    assert 0 < abs(estimate.value - truth) < 6 * privacy["noise_sd"]
 
 
-def test_bins_at_both_ends_count() -> None:
-    sources, values = fleet(60)
-    sources = [PrivateSource(source.name, source.lower, source.upper) for source in sources]
-    values |= {"s0": 0, "s1": 10_000, "s2": 10_001}
-    question = calibrate("median", sources, Guarantee(9.0, 1e-3), Participants(60))
-    result = round_of(question, values)
-    assert list(result["flags"]) == ["s2"]
-    estimate = decode_statistic(question, numbers_of(result), result["clients"])
-    del values["s2"]
-    assert abs(estimate - np.median(list(values.values()))) < 2500
-
-
-@pytest.mark.parametrize("mode", MODES)
-def test_a_committee_answers_within_the_noise(mode: str) -> None:
-    """On shares with malicious security, a device outside its bounds is identified."""
-    sources, values = fleet(12)
-    values["s3"] = 10_001
-    question = calibrate("sum", sources, PROMISE, Participants(12), mode=mode)
-    result = round_of(question, values)
-    rejected = [] if mode == "local" else ["s3"]
-    assert list(result["flags"]) == rejected
-    truth = sum(min(v, 10_000) for name, v in values.items() if name not in rejected)
-    estimate = decode_statistic(question, numbers_of(result), result["clients"])
-    assert abs(estimate - truth) < 6 * question.plan.noise_sd
-    assert estimate != truth
+@pytest.mark.parametrize("function", ["trimmed-mean", "median", "cvar", "weighted-mean"])
+def test_shares_give_the_cleartext_result_with_the_same_noise(function: str) -> None:
+    """The devices' noise is part of the inputs, so both runs can have the same."""
+    round_ = noisy_round(function, sources_of(20), "devices", tracks_reputation=True)
+    values = readings(20)
+    values[[0, 1, 2]] = 0, 10, 10.001
+    inputs = encode_all(round_, values, 3, 1 + 3 * np.arange(20))
+    output = on_shares(round_, inputs)
+    assert output == evaluate(round_, inputs, CleartextEngine())
+    assert output["flags"] == {"s2": "invalid"}
 
 
 def test_a_party_without_noise_is_named_and_the_others_cover_for_it() -> None:
-    """Two honest parties add all the variance that the guarantee needs."""
-    sources, values = fleet(10)
-    question = calibrate("sum", sources, PROMISE, Participants(10), mode="parties")
-    assert 2 * question.plan.share_variance >= question.plan.charge.sigma**2
-    result = round_of(question, values, **{"noise of party 2": None})
-    assert result["silent"] == ["2"]
-    truth = sum(values.values())
-    estimate = decode_statistic(question, numbers_of(result), result["clients"])
-    assert abs(estimate - truth) < 6 * question.plan.noise_sd
-
-
-def test_without_two_parties_noise_nothing_is_revealed() -> None:
-    sources, values = fleet(10)
-    question = calibrate("sum", sources, PROMISE, Participants(10), mode="parties")
-    absent = {"noise of party 1": None, "noise of party 3": None}
+    """Two honest parties add all the variance that the guarantee needs, but one does not."""
+    round_ = noisy_round("sum", sources_of(10), "parties")
+    release, inputs = round_.noise.release, encode_all(round_, readings(10), 9)
+    assert 2 * release.share_variance >= release.charge.sigma**2
+    estimate, privacy = round_.decode(on_shares(round_, inputs, **{"noise of party 2": None}))
+    assert privacy["silent_parties"] == ["2"]
+    assert abs(estimate.value - readings(10).sum()) < 6 * privacy["noise_sd"]
     with pytest.raises(RunAborted, match="no valid noise"):
-        round_of(question, values, **absent)
+        on_shares(round_, inputs, **{"noise of party 1": None, "noise of party 3": None})
 
 
-def test_noise_beyond_its_bound_is_rejected_on_shares() -> None:
-    """A party cannot shift the result further than honest noise could."""
-    sources, values = fleet(10)
-    question = calibrate("median", sources, PROMISE, Participants(10), mode="parties")
-    name = "noise of party 1, bin 7"
-    beyond = program.encode_inputs(question, values, SeededRandomness(1))[name]
-    result = round_of(question, values, **{name: [*beyond[:-1], 1_000_000]})
-    assert result["silent"] == ["1"]
-
-
-@pytest.mark.parametrize("who", ["noise of party 1", "s4"])
-@pytest.mark.parametrize("what", ["value", "noise"])
-def test_among_many_clients_parties_add_noise_only_and_devices_readings_only(
-    who: str, what: str
-) -> None:
+def test_parties_add_bounded_noise_only_and_devices_readings_only() -> None:
     """Otherwise a party could shift the result as a device, and a device as a party."""
-    sources, values = fleet(10)
-    question = calibrate("sum", sources, PROMISE, Participants(10), mode="parties")
-    layout, names = program.input_layout(question), program.list_clients(question)
-    row = np.array([names.index(who)])
-    too_much = {"value": np.array([3]), "noise": np.array([3])}
-    if who.startswith("noise"):
-        too_much = {"value": np.array([3]), "noise": np.array([0])}
-        if what == "noise":
-            bound = question.plan.share_bound
-            too_much = {"value": np.array([0]), "noise": np.array([bound + 1])}
-    elif what == "value":
-        too_much = {"value": np.array([10_001]), "noise": np.array([0])}
-    bits = layout.encode(too_much, row)[0].tolist()
-    result = round_of(question, values, **{who: bits})
-    assert result["silent"] == (["1"] if who.startswith("noise") else [])
-    assert list(result["flags"]) == ([] if who.startswith("noise") else ["s4"])
+    round_ = noisy_round("sum", sources_of(10), "parties")
+    layout, inputs = round_.layout, encode_all(round_, readings(10), 9)
+    bound = round_.noise.release.share_bound
+
+    def output_with(row: int, value: int, noise: int) -> Any:
+        changed = inputs.copy()
+        changed[row] = layout.encode({"value": [value], "noise 0": [noise]}, np.array([row]))[0]
+        return evaluate(round_, changed, CleartextEngine())
+
+    assert output_with(10, 0, 5)["sum"] == output_with(10, 10**7, 5)["sum"]
+    assert output_with(10, 0, bound)["silent"] == []
+    assert output_with(10, 0, bound + 1)["silent"] == ["1"]
+    assert output_with(4, 3, 1)["flags"] == {"s4": "invalid"}
 
 
 def test_a_device_cannot_smuggle_noise_beyond_its_bound() -> None:
-    question = calibrate("sum", fleet(4)[0], PROMISE, Participants(4), mode="devices")
-    layout, bound = program.input_layout(question), question.plan.share_bound
-    inputs = layout.encode({"value": [3] * 4, "noise": [-bound, bound, -bound - 1, bound + 1]})
+    round_ = noisy_round("sum", sources_of(4), "devices")
+    layout, bound = round_.layout, round_.noise.release.share_bound
+    inputs = layout.encode({"value": [3] * 4, "noise 0": [-bound, bound, -bound - 1, bound + 1]})
     assert layout.is_valid(inputs).tolist() == [True, True, False, False]
 
 
-def test_each_bin_gets_its_own_noise_of_every_party_and_no_count_of_theirs() -> None:
-    sources, values = fleet(20)
-    question = calibrate("median", sources, PROMISE, Participants(20), mode="parties")
-    layout, exact = program.input_layout(question), []
-    for seed in (1, 2):
-        sent = program.encode_inputs(question, values, SeededRandomness(seed))
-        noise = layout.numbers(np.array(list(sent.values())), "noise")[20:].reshape(3, 64)
-        assert noise.std(axis=1).all()
-        exact.append(in_the_clear(question, values, seed) - noise.sum(axis=0))
-    weights = [question.weights[name] for name in values]
-    counts, _ = np.histogram(list(values.values()), question.edges, weights=weights)
-    right = [int(count) * question.plan.factor >> question.plan.shift for count in counts]
-    assert exact[0].tolist() == exact[1].tolist() == right
+def test_too_few_devices_with_noise_reveal_nothing() -> None:
+    round_ = noisy_round("median", sources_of(9), "devices")
+    with pytest.raises(RunAborted, match="only 5 devices added noise"):
+        estimate_of(round_, [1] * 5 + [99] * 4, 1)
 
 
-@pytest.mark.parametrize("mode", ["committee", "parties"])
-def test_a_noisy_histogram_gives_the_median(mode: str) -> None:
-    """With little noise the answer is within a bin of the truth; weights and bounds count."""
-    sources, values = fleet(60)
-    sources = [PrivateSource(source.name, source.lower, source.upper) for source in sources]
-    question = calibrate("median", sources, Guarantee(9.0, 1e-3), Participants(60), mode=mode)
-    assert question.plan.charge.count == 2
-    result = round_of(question, values)
-    assert len(result["numbers"]) == 64
-    estimate = decode_statistic(question, numbers_of(result), result["clients"])
-    assert abs(estimate - np.median(list(values.values()))) < 2500
+@pytest.mark.parametrize(
+    ("function", "options", "oracle"),
+    [
+        ("median", {}, np.median),
+        ("quantile", {"level": 0.9}, lambda x: np.quantile(x, 0.9)),
+        ("trimmed-mean", {"trim": 0.1}, lambda x: stats.trim_mean(x, 0.1)),
+        ("trimmed-mean", {}, lambda x: stats.trim_mean(x, 0.3)),
+        ("cvar", {"level": 0.9}, lambda x: np.sort(x)[-len(x) // 10 :].mean()),
+        ("cvar", {"level": 0.5, "side": "lower"}, lambda x: np.sort(x)[: len(x) // 2].mean()),
+    ],
+)
+def test_many_sources_give_the_statistic_of_scipy(
+    function: str, options: dict[str, Any], oracle: Any
+) -> None:
+    """The readings are skewed, so that a winsorised mean would differ from the trimmed one."""
+    values = np.random.default_rng(3).gamma(2.0, 1.2, 5000).clip(0, 10)
+    round_ = noisy_round(function, sources_of(5000, ("household",)), epsilon=4.0, **options)
+    estimate, _ = estimate_of(round_, values, 1)
+    assert estimate.value == pytest.approx(oracle(values), rel=0.01)
+    assert "winsorised" not in round_.describe_method()
+    low, high = estimate.interval or (0, 10)
+    assert low <= oracle(values) <= high
 
 
-def test_reading_off_a_histogram_agrees_with_numpy() -> None:
-    generator = np.random.default_rng(3)
-    sample = generator.gamma(2.0, 100.0, 100_000)
-    edges = list(range(0, 1601, 25))
-    counts = np.histogram(sample, edges)[0].astype(float).tolist()
-    assert len(counts) == 64
-    assert histogram_statistic("median", 0.0, counts, edges) == pytest.approx(
-        np.median(sample), rel=0.01
-    )
-    quantile = histogram_statistic("quantile", 0.9, counts, edges)
-    assert quantile == pytest.approx(np.quantile(sample, 0.9), rel=0.01)
-    ordered = np.sort(sample)
-    trimmed = histogram_statistic("trimmed-mean", 0.1, counts, edges)
-    assert trimmed == pytest.approx(ordered[10_000:90_000].mean(), rel=0.01)
-    tail = histogram_statistic("cvar", 0.9, counts, edges)
-    assert tail == pytest.approx(ordered[90_000:].mean(), rel=0.01)
-    tail = histogram_statistic("cvar", 0.9, counts, edges, "lower")
-    assert tail == pytest.approx(ordered[:10_000].mean(), rel=0.05)
-    assert histogram_statistic("median", 0.0, [-1.0] * 64, edges) == 800
+def test_a_few_hundred_sources_with_liars_give_a_useful_robust_mean() -> None:
+    """A tenth of 300 sources report the upper bound; the honest mean is 1.96."""
+    if not LIARS.is_file():
+        pytest.skip("needs ../shared/sources/liars.csv")
+    table, _, _ = read_readings(open_table(LIARS))
+    round_ = noisy_round("trimmed-mean", table.sources)
+    assert round_.describe_method() == "noisy winsorised mean, 30% clipped at each end"
+    inputs = encode_all(round_, table.values, 0)
+    outputs = [evaluate(round_, inputs, CleartextEngine(seed)) for seed in range(100)]
+    errors = [abs(round_.decode(output)[0].value / 1.9589 - 1) for output in outputs]
+    print(f"median error {np.median(errors):.1%}, 90th percentile {np.quantile(errors, 0.9):.1%}")
+    assert np.median(errors) <= 0.1
 
 
-@pytest.mark.parametrize(("low", "high"), [(0, 10_000), (4_000, 4_100), (9_999, 10_000), (0, 0)])
-def test_a_histogram_reading_out_of_its_own_bounds_fails_its_check(low: int, high: int) -> None:
-    sources = [PrivateSource("a", 0, 10_000), PrivateSource("b", low, high)]
-    question = calibrate("median", sources, PROMISE, Participants(2))
-    layout = program.input_layout(question)
-    for value, is_valid in ((low, True), (high, True), (low - 1, False), (high + 1, False)):
-        sent = program.encode_inputs(question, {"a": 0, "b": value}, SeededRandomness(1))
-        assert layout.is_valid(np.array(list(sent.values()))).tolist() == [True, is_valid]
+class Replay(CleartextEngine):
+    """Records what a program opens, and answers with another run's values if it has them."""
+
+    def __init__(self, answers: list[list[int]] | None = None) -> None:
+        super().__init__(5)
+        self.opened: list[list[int]] = []
+        self.answers = answers
+
+    def open(self, x: Any) -> Any:
+        yield from ()
+        self.opened.append(decode(x.data))
+        return (self.answers or self.opened)[len(self.opened) - 1]
 
 
-def test_the_sensitivity_to_one_device_is_covered_by_the_charge() -> None:
-    """Moving a device between its bounds never exceeds the charged sensitivity."""
+@pytest.mark.parametrize("learns", [False, True])
+@pytest.mark.parametrize("function", ["sum", "weighted-mean", "trimmed-mean", "quantile", "cvar"])
+def test_all_that_is_opened_is_covered_by_the_charge(function: str, learns: bool) -> None:
+    """With the same noise and history, one source moves each draw by at most the sensitivity.
+
+    It changes its reading and its secret reliability. A sum that averages several draws is opened
+    as a multiple, and counts as that many.
+    """
+    rng = np.random.default_rng(1)
+    round_ = noisy_round(function, sources_of(12), epsilon=3.0, tracks_reputation=learns)
+    noise, largest = round_.noise, 0.0
+    charge = noise.release.charge
+    repeats = [1] * (6 * len(noise.levels)) + [
+        n for n in (noise.sum_draws, noise.weight_draws) if n
+    ]
+    assert sum(repeats) == charge.count
+    for _ in range(12):
+        values, reliabilities = rng.uniform(0, 10, 12), rng.integers(1, 65, 12)
+        runs: list[Replay] = []
+        for value, reliability in ((0, 64), (10, rng.choice([1, 64]))):
+            values[3], reliabilities[3] = value, reliability
+            runs.append(Replay(runs[0].opened if runs else None))
+            inputs = encode_all(round_, values, 1, reliabilities if learns else None)
+            evaluate(round_, inputs, runs[-1])
+        first, second = (np.concatenate(run.opened) for run in runs)
+        largest = max(largest, (np.abs(first - second) / repeats).max())
+    assert 0.9 * charge.sensitivity <= largest <= charge.sensitivity
+
+
+def test_rounding_keeps_the_sensitivity_within_its_target() -> None:
     generator = np.random.default_rng(1)
-    for _ in range(60):
+    for _ in range(200):
         sensitivity = int(generator.integers(1, 10 ** int(generator.integers(1, 9))))
-        plan = plan_noise("committee", PROMISE, Participants(100), sensitivity, bound=10**11)
+        factor, shift = choose_rounding(sensitivity, 23, 10**11)
         base = int(generator.integers(0, 10**11))
-        low = base * plan.factor >> plan.shift
-        high = (base + sensitivity) * plan.factor >> plan.shift
-        assert high - low <= plan.charge.sensitivity
-        assert plan.charge.sigma * plan.coarse_unit < 1.1 * 4.3 * sensitivity
+        assert ((base + sensitivity) * factor >> shift) - (base * factor >> shift) <= 23
 
 
 def test_the_default_feed_has_the_error_of_the_design() -> None:
     """10,000 devices, epsilon 1 a day of 96 quarter hours: 0.83 % each."""
-    sources = [PrivateSource(f"s{k}", 0, 5_000_000) for k in range(10_000)]
-    promise = Guarantee(1.0, default_delta(10_000), 96)
-    question = calibrate("sum", sources, promise, Participants(10_000))
-    assert predict_error(question) == pytest.approx(0.0083, rel=0.05)
-    assert release_warnings(question.plan, question.participants, predict_error(question)) == []
+    round_ = noisy_round("sum", sources_of(10_000))
+    round_ = replace(round_, spec=replace(round_.spec, noise=NoiseSpec(epsilon=1.0, releases=96)))
+    assert predict_error(round_.plan(), round_.noise) == pytest.approx(0.0083, rel=0.05)
+    assert len(round_.describe_noise()) == 1, "there is no warning"
 
 
 def test_local_noise_costs_the_square_root_of_the_fleet() -> None:
-    sources, _ = fleet(400)
-    sds = {
-        mode: calibrate("sum", sources, PROMISE, Participants(400), mode=mode).plan.noise_sd
-        for mode in MODES
-    }
-    assert sds["local"] / sds["committee"] == pytest.approx(20, rel=0.05)
-    assert sds["parties"] / sds["committee"] == pytest.approx(math.sqrt(1.5), rel=0.05)
-    assert sds["devices"] / sds["committee"] == pytest.approx(math.sqrt(1.5), rel=0.05)
+    rounds = {mode: noisy_round("sum", sources_of(400), mode) for mode in MODES}
+    errors = {mode: predict_error(round_.plan(), round_.noise) for mode, round_ in rounds.items()}
+    assert errors["local"] / errors["committee"] == pytest.approx(20, rel=0.05)
+    assert errors["parties"] / errors["committee"] == pytest.approx(math.sqrt(1.5), rel=0.05)
+    assert errors["devices"] / errors["committee"] == pytest.approx(math.sqrt(1.5), rel=0.05)
+
+
+@pytest.mark.parametrize(("low", "high"), [(0, 10), (4, 4.1), (9.999, 10), (0, 0)])
+def test_a_histogram_reading_out_of_its_own_bounds_fails_its_check(low: float, high: float) -> None:
+    round_ = noisy_round("median", [Source("a", "dso", 0, 10), Source("b", "dso", low, high)])
+    for value, is_valid in ((low, True), (high, True), (low - 1e-3, False), (high + 1e-3, False)):
+        inputs = encode_all(round_, [0, value], 1)
+        assert round_.layout.is_valid(inputs).tolist() == [True, is_valid]
 
 
 def test_unsupported_requests_are_rejected_with_advice() -> None:
-    sources, _ = fleet(10)
-    with pytest.raises(InputError, match="quantile"):
-        calibrate("variance", sources, PROMISE, Participants(10))
-    with pytest.raises(InputError, match="committee or parties"):
-        calibrate("median", sources, PROMISE, Participants(10), mode="local")
-    with pytest.raises(InputError, match="committee, parties, devices, local"):
-        calibrate("sum", sources, PROMISE, Participants(10), mode="none")
-    with pytest.raises(InputError, match="raise epsilon"):
-        calibrate("sum", sources, Guarantee(0.001, 1e-9), Participants(10))
+    sources = sources_of(10)
+    for advice, arguments in (
+        ("quantile", ("variance", sources)),
+        ("committee, parties or devices", ("median", sources, "local")),
+        ("committee, parties, devices, local", ("sum", sources, "none")),
+        ("raise epsilon", ("median", sources, "committee", 0.001)),
+        ("degree 3 or less, or --noise devices", ("sum", sources, "committee", 1, SUPERMAJORITY)),
+    ):
+        with pytest.raises(InputError, match=advice):
+            noisy_round(*arguments).plan()
     with pytest.raises(InputError, match="--releases"):
         Guarantee(1.0, 1e-6, 0)
 
 
 def test_small_fleets_and_large_errors_are_warned_about() -> None:
-    sources, _ = fleet(10)
-    question = calibrate("sum", sources, PROMISE, Participants(10))
-    warnings = " ".join(
-        release_warnings(question.plan, question.participants, predict_error(question))
-    )
+    warnings = " ".join(noisy_round("sum", sources_of(10)).describe_noise()[1:])
     assert "10 devices" in warnings
     assert "%" in warnings

@@ -1,5 +1,6 @@
 """Aggregation by region gives the flat result with less work for the main committee."""
 
+import copy
 import json
 from dataclasses import replace
 from pathlib import Path
@@ -10,22 +11,27 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.cleartext_aggregate import evaluate
 from tests.support.sweep_size import sweep_size
-from veilgrid.analytics.aggregate import hierarchy
+from veilgrid.analytics.aggregate.gateway_round import GatewayRound
+from veilgrid.analytics.aggregate.hierarchy import MainRound, Region, RegionRound, group_regions
 from veilgrid.analytics.aggregate.program import AggregateRound
 from veilgrid.analytics.aggregate.query import (
     AggregateSpec,
     Source,
-    compute_aggregate,
     decode_estimate,
 )
 from veilgrid.analytics.aggregate.readings import Readings
-from veilgrid.analytics.aggregate.run import aggregate_by_region, aggregate_readings
-from veilgrid.analytics.local_committee import CommitteeConfig
+from veilgrid.analytics.aggregate.run import TableAggregate
+from veilgrid.analytics.aggregate.table_inputs import TableInputs
+from veilgrid.analytics.local_committee import CommitteeConfig, run_round
 from veilgrid.cli import main
 from veilgrid.errors import InputError
 from veilgrid.mpc import CleartextEngine
+from veilgrid.mpc.field.fields import PRIME, decode
 from veilgrid.mpc.inputs.batch import cleartext_batch
+from veilgrid.mpc.session.retained import public_part
+from veilgrid.secret import SeededRandomness
 
 COUNT = 24
 VALUES = np.random.default_rng(2).uniform(-3, 9, COUNT).round(4)
@@ -49,25 +55,28 @@ def readings() -> Readings:
     return Readings(sources_of(COUNT), tuple(values), regions=REGIONS)
 
 
-def opened(parameters: hierarchy.CrossRegionalRound, handed: Any) -> Any:
-    """Run the cross-regional round in cleartext."""
-    mpc, plan = CleartextEngine(), parameters.plan()
-    batch = cleartext_batch(
-        mpc, hierarchy.region_layout(parameters), hierarchy.encode_region_inputs(parameters, handed)
-    )
-    return mpc.run(hierarchy.compute_cross_regional(mpc, batch, parameters, plan))
+def regional_round(function: str, sources: tuple[Source, ...]) -> AggregateRound:
+    return AggregateRound(spec=AggregateSpec(function=function), sources=sources, is_regional=True)
 
 
-def handed_by(parameters: hierarchy.CrossRegionalRound, steps: Any) -> list[dict[str, int]]:
-    plan = parameters.plan()
-    if not hierarchy.uses_sums(plan):
-        return [
-            hierarchy.summarise_histogram(parameters, rows, steps) for rows in parameters.members
-        ]
-    return [
-        hierarchy.summarise_sums(parameters, *hierarchy.weighted_sums(plan, rows, steps))
-        for rows in parameters.members
-    ]
+def summaries_of(
+    round_: AggregateRound, regions: tuple[Region, ...], values: Any
+) -> tuple[GatewayRound, list[dict[str, list[int]]]]:
+    """Return the main round and what each gateway submits."""
+    mpc, summaries = CleartextEngine(), []
+    for region in regions:
+        rows = np.array(region.rows)
+        inputs = round_.encode(values, rows, SeededRandomness(1))
+        batch = cleartext_batch(mpc, round_.layout.for_rows(rows), inputs)
+        summary, _ = mpc.run(round_.summarise(mpc, batch, rows, None))
+        summaries.append({name: decode(vector.data) for name, vector in summary.items()})
+    weights = tuple(round_.plan().weights.tolist())
+    return GatewayRound(round_=round_, regions=regions, weights=weights), summaries
+
+
+def opened(main: GatewayRound, summaries: Any) -> Any:
+    """Run the main round in cleartext."""
+    return evaluate(main, main.encode(summaries), CleartextEngine())
 
 
 @settings(max_examples=sweep_size(10, 20), deadline=None)
@@ -83,23 +92,11 @@ def test_results_by_region_are_the_flat_ones(
 ) -> None:
     """Only a few low bits of the variance may be lost if the sums of squares are large."""
     values = np.random.default_rng(seed).uniform(-5, 10, count).round(3)
-    round_ = AggregateRound(
-        spec=AggregateSpec(function=function, method="histogram"),
-        sources=sources_of(count, baselines),
-    )
-    plan, mpc = round_.plan(), CleartextEngine()
-    flat: Any = mpc.run(
-        compute_aggregate(
-            mpc, cleartext_batch(mpc, plan.layout, plan.encode(values.tolist())), plan
-        )
-    )
-    members = tuple(tuple(range(first, count, split)) for first in range(split))
-    parameters = hierarchy.CrossRegionalRound(
-        round_=round_, regions=tuple(f"r{k}" for k in range(split)), members=members
-    )
-    usual = 1.0 if plan.typical_readings is None else plan.typical_readings
-    steps = np.rint(values / usual * plan.scale).astype(np.int64)
-    regional = opened(parameters, handed_by(parameters, steps))
+    round_ = regional_round(function, sources_of(count, baselines))
+    plan = round_.plan()
+    flat = evaluate(round_, plan.encode(values.tolist()), CleartextEngine())
+    regions = group_regions([f"r{row % split}" for row in range(count)])
+    regional = opened(*summaries_of(round_, regions, values))
     assert regional["numbers"][0] == flat["numbers"][0]
     by_region, other = decode_estimate(plan, regional), decode_estimate(plan, flat)
     assert by_region.value == pytest.approx(other.value, rel=1e-9, abs=1e-9)
@@ -107,37 +104,52 @@ def test_results_by_region_are_the_flat_ones(
     assert by_region.influence == other.influence
 
 
-def test_a_gateway_cannot_submit_sums_beyond_its_sources_bounds() -> None:
+@pytest.mark.parametrize("function", ["mean", "trimmed-mean"])
+def test_a_gateway_cannot_submit_sums_beyond_its_sources_bounds(function: str) -> None:
     """The region is excluded with its sources, and the aggregate of the others is unaffected."""
-    for function in ("mean", "trimmed-mean"):
-        round_ = AggregateRound(
-            spec=AggregateSpec(function=function, method="histogram"), sources=sources_of(9)
+    round_, values = regional_round(function, sources_of(9)), np.arange(9.0)
+    regions = group_regions(list("abcabcabc"))
+    main, honest = summaries_of(round_, regions, values)
+    right = opened(*summaries_of(round_, regions[::2], values))
+    lies = [("sum", 0, 10**13), ("sum", 0, -(10**13))]
+    if function == "trimmed-mean":
+        empty = honest[1]["counts"].index(0)
+        lies = [("offsets", 40, 10**13), ("offsets", empty, 1), ("counts", empty, 1)]
+    for name, index, change in lies:
+        lying = copy.deepcopy(honest)
+        lying[1][name][index] += change
+        output = opened(main, lying)
+        assert output["numbers"] == right["numbers"]
+        assert output["flags"] == {"s1": "region", "s4": "region", "s7": "region"}
+
+
+def test_a_regional_committee_opens_nothing_and_a_wrong_share_drops_its_region() -> None:
+    """A party may forward a wrong share, nothing, a false header, or that of another interval."""
+    round_, values = regional_round("mean", sources_of(6)), np.array([1.0, 2, 3, 4, 5, 9])
+    main = MainRound(round_=round_, regions=group_regions(list("aaabbb")), time_s=60)
+    honest, stale = {}, {}
+    for region in main.regions:
+        run = TableInputs(round_, values).run(
+            RegionRound(round_=round_, region=region),
+            np.array(region.rows),
+            SETTING.create(b"region"),
+            processes=False,
         )
-        members = ((0, 3, 6), (1, 4, 7), (2, 5, 8))
-        parameters = hierarchy.CrossRegionalRound(
-            round_=round_, regions=("a", "b", "c"), members=members
-        )
-        plan = parameters.plan()
-        steps = np.rint(np.arange(9) * plan.scale).astype(np.int64)
-        handed = handed_by(parameters, steps)
-        without = replace(parameters, regions=("a", "c"), members=(members[0], members[2]))
-        right = opened(without, handed_by(without, steps))
-        name = "first" if function == "mean" else "part 40"
-        for much in (10**9, -(10**9)):
-            lying = [dict(summary) for summary in handed]
-            lying[1][name] += much
-            output = opened(parameters, lying)
-            assert output["numbers"] == right["numbers"]
-            assert output["flags"] == {"1": "invalid"}
-            assert output["counted"] == [0, 2, 3, 5, 6, 8]
-        if function == "trimmed-mean":
-            empty = next(k for k in range(64) if handed[1][f"count {k}"] == 0)
-            width = int(np.diff(plan.histogram_edges)[empty])
-            for changes in ({"part": 1}, {"count": 1, "room": width - 1}):
-                lying = [dict(summary) for summary in handed]
-                for name, more in changes.items():
-                    lying[1][f"{name} {empty}"] += more
-                assert opened(parameters, lying)["flags"] == {"1": "invalid"}, changes
+        assert public_part(run.result) == {"weights": [1, 1, 1], "flags": {}}
+        for party, output in enumerate(run.party_results, 1):
+            honest[region.client(party)] = main.encode(output, 1, (1, 2, 3), 1)
+            stale[region.client(party)] = replace(main, time_s=0).encode(output, 1, (1, 2, 3), 1)
+
+    def mean_with(changed: dict[str, Any]) -> float:
+        output = run_round(main, SETTING.create(b"main"), honest | changed).result
+        return round_.decode(output)[0].value
+
+    assert mean_with({}) == pytest.approx(4.0)
+    *header, total, squares = honest["b/party-2"]
+    alone = [header[0], header[1], 1 << 2, *header[3:], total, squares]
+    for lie in ([*header, (total + 1) % (PRIME // 2), squares], None, alone, stale["b/party-2"]):
+        assert mean_with({"b/party-2": lie}) == pytest.approx(2.0)
+    assert mean_with({name: stale[name] for name in stale if name[0] == "a"}) == pytest.approx(6.0)
 
 
 @pytest.mark.parametrize(
@@ -148,51 +160,41 @@ def test_a_gateway_cannot_submit_sums_beyond_its_sources_bounds() -> None:
         ("committee", "sum"),
         ("committee", "weighted-mean"),
         ("committee", "variance"),
+        ("committee", "trimmed-mean"),
+        ("committee", "median"),
     ],
 )
-def test_shares_by_region_give_the_flat_result_and_cost_the_main_committee_less(
-    way: str, function: str
-) -> None:
+def test_shares_by_region_give_the_flat_result(way: str, function: str) -> None:
     """Bad and missing readings are left out where they arise."""
-    method = "histogram" if function == "trimmed-mean" else None
+    method = "histogram" if function in ("trimmed-mean", "median") else None
     question = AggregateSpec(function=function, method=method)
-    flat = aggregate_readings(readings(), question, SETTING).report
-    done, hierarchy_run = aggregate_by_region(readings(), question, SETTING, way)  # type: ignore[arg-type]
-    report, regions = done.report, done.report["regions"]
+    flat = TableAggregate(readings(), question, SETTING).run().report
+    report = TableAggregate(readings(), question, SETTING, regions=way).run().report  # type: ignore[arg-type]
+    regions = report["regions"]
     if function == "sum":
         assert report["value"] == pytest.approx(VALUES[KEPT].sum(), abs=1e-5)
     # The bins depend on all sources' bounds, but the accepted readings are the same.
     assert report["value"] == pytest.approx(flat["value"], abs=1e-5)
     assert report["accepted"] == flat["accepted"] == COUNT - 2
     assert [rejection["source"] for rejection in report["rejected"]] == ["s3", "s8"]
-    if function != "trimmed-mean":
+    if way == "clear" and method is None:
         assert regions["cross_bytes"] < flat["bytes"]
-    assert report["bytes"] == regions["bytes"] + regions["cross_bytes"] == hierarchy_run.byte_count
+    assert report["bytes"] == regions["bytes"] + regions["cross_bytes"]
     assert [region["region"] for region in regions["each"]] == sorted(set(REGIONS))
     assert sum(region["accepted"] for region in regions["each"]) == COUNT - 2
-    if function == "sum":
-        for part in hierarchy_run.regions:
-            total = VALUES[list(part.rows)].sum()
-            assert part.weighted_sum / hierarchy_run.plan.scale == pytest.approx(total, abs=1e-5)
-            assert str(part.weighted_sum) not in json.dumps(report), "no region's sum is told"
 
 
-def test_missing_regions_and_revealing_functions_are_rejected() -> None:
+def test_missing_regions_are_rejected() -> None:
     whole, question = readings(), AggregateSpec(function="sum")
     for wrong, words in (
         (replace(whole, regions=("a",) * COUNT), "at least two"),
         (replace(whole, regions=()), "needs the column region"),
     ):
         with pytest.raises(InputError, match=words):
-            aggregate_by_region(wrong, question, SETTING, "clear")
-    with pytest.raises(InputError, match="histogram"):
-        aggregate_by_region(whole, AggregateSpec(function="median"), SETTING, "committee")
-    lonely = replace(whole, regions=("alone", *REGIONS[1:]))
-    with pytest.raises(InputError, match="region alone"):
-        aggregate_by_region(lonely, question, SETTING, "committee")
+            TableAggregate(wrong, question, SETTING, regions="clear")
 
 
-def test_the_command_takes_regions_and_names_options_that_do_not_go_with_them(
+def test_the_command_takes_regions_and_needs_one_for_each_source(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "readings.csv"
@@ -206,10 +208,6 @@ def test_the_command_takes_regions_and_names_options_that_do_not_go_with_them(
     assert report["value"] == pytest.approx(sum(k % 7 for k in range(12)) / 12)
     assert report["regions"]["way"] == "clear"
     assert (tmp_path / "out" / "report.html").is_file()
-    with pytest.raises(SystemExit) as ended:
-        main([*command, "--history", str(tmp_path / "h")])
-    assert ended.value.code == 2
-    assert "--regions" in capsys.readouterr().err
     path.write_text("\n".join(["source,value,tier,lower,upper,region", "a,1,household,0,2,", ""]))
     with pytest.raises(SystemExit) as ended:
         main(command)

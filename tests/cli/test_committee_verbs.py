@@ -83,7 +83,7 @@ def test_the_options_are_defaults_for_several_queries(tmp_path: Path, meters: Pa
 def test_all_invalid_options_are_reported_at_once(tmp_path: Path, meters: Path) -> None:
     """Each error names its option, and nothing is written."""
     options = ("--sources", meters, "--function", "median", "--every", 7, "--window", 9)
-    more = ("--parties", 8, "--degree", 4, "--trim", 2, "--rating", -1, "--patience", 0)
+    more = ("--parties", 8, "--degree", 7, "--trim", 2, "--rating", -1, "--patience", 0)
     result = call("committee", "init", tmp_path / "street", *options, *more)
     assert isinstance(result.exception, InputError)
     locations = {finding.where for finding in result.exception.findings}

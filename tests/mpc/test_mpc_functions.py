@@ -191,23 +191,20 @@ def test_noise_follows_the_discrete_gaussian() -> None:
 def test_a_rejected_degree_comes_with_a_remedy() -> None:
     """Comparisons need a lower degree or more parties, of which there are at most 7."""
     with pytest.raises(InputError, match=r"use degree 2 or less, or 7 parties"):
-        threshold.check(5, 3, "median")
+        threshold.require_honest_majority(5, 3, "median")
     with pytest.raises(InputError, match=r"use degree 3 or less\)"):
-        threshold.check(7, 4, "median")
+        threshold.require_honest_majority(7, 4, "median")
 
 
 @pytest.mark.parametrize("n", range(3, 8))
 def test_the_degree_is_checked_before_any_input_is_taken(n: int) -> None:
-    """The default of a linear function is a supermajority; products need 2 degree < n."""
-    assert threshold.linear_degree(n) + 1 >= 2 * n / 3
-    threshold.check(n, threshold.linear_degree(n), "sum", checked_inputs=False)
-    threshold.check(n, threshold.default_degree(n, "median"), "median")
-    with pytest.raises(InputError, match=r"use degree"):
-        threshold.check(n, n - 1, "median")
-    with pytest.raises(InputError, match=r"need multiplications"):
-        threshold.check(n, n - 1, "variance")
+    """Linear functions allow a supermajority; products need 2 degree < n."""
+    threshold.check(n, n - 2)
+    threshold.require_honest_majority(n, threshold.product_degree(n), "median")
+    with pytest.raises(InputError, match=r"needs an honest majority"):
+        threshold.require_honest_majority(n, threshold.product_degree(n) + 1, "variance")
     with pytest.raises(InputError, match=r"expected 1"):
-        threshold.check(n, n, "sum")
+        threshold.check(n, n)
 
 
 def signs(dropped: int) -> Callable[..., Any]:

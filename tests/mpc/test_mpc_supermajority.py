@@ -114,6 +114,6 @@ def shifting_alone(members: tuple[int, ...]) -> Callable[[int], Any]:
 @pytest.mark.parametrize("n", range(3, 8))
 def test_no_function_runs_where_a_wrong_share_would_go_unnoticed(n: int) -> None:
     """With degree ``n - 1`` every set of shares fits some polynomial."""
-    threshold.check(n, max(n - 2, 1), "sum", checked_inputs=False)
+    threshold.check(n, max(n - 2, 1))
     with pytest.raises(InputError, match=f"use degree {n - 2} or less"):
-        threshold.check(n, n - 1, "sum", checked_inputs=False)
+        threshold.check(n, n - 1)

@@ -22,6 +22,7 @@ from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.signature import Signer, derive_decryption_key, derive_encryption_key
 from veilgrid.source import messages as wire
 from veilgrid.source import sharing
+from veilgrid.source.sender import RegionalShares, encode_input
 
 COORDINATOR = NodeId("coordinator")
 SECOND_NS = 1_000_000_000
@@ -32,7 +33,9 @@ def signer_of(name: str) -> Signer:
     return Signer(Secret(hashlib.sha256(name.encode()).digest()))
 
 
-def agreed_on(function: str, count: int, parties: int = 4, **more: Any) -> QueryConfig:
+def agreed_on(
+    function: str, count: int, parties: int = 4, degree: int | None = None, **more: Any
+) -> QueryConfig:
     sources = tuple(
         SourceEntry(
             name=f"meter-{k}",
@@ -46,7 +49,9 @@ def agreed_on(function: str, count: int, parties: int = 4, **more: Any) -> Query
     asked = {"every_s": 60, "window_s": 2.0, **more}
     file = SingleQueryFile(format=1, function=function, source=sources, **asked)
     party_names = tuple(NodeId(f"p{k}") for k in range(1, parties + 1))
-    return QueryConfig("street", file, CommitteeTerms(b"street", party_names, (parties - 1) // 2))
+    return QueryConfig(
+        "street", file, CommitteeTerms(b"street", party_names, degree or (parties - 1) // 2)
+    )
 
 
 class Source:
@@ -76,8 +81,11 @@ class Source:
         enrolment = wire.Enrolment(self.name, key, signature)
         return wire.JoinRequest(members, opening.degree, enrolment, said)
 
-    def reading(self, opening: wire.RoundAnnouncement, value: float) -> wire.Reading:
-        elements = sharing.encode_reading(self.agreed.encoding(self.name), value)
+    def reading(
+        self, opening: wire.RoundAnnouncement, value: float | RegionalShares
+    ) -> wire.Reading:
+        offer = wire.RoundOffer(opening, 1.0, 60, form=self.agreed.encoding(self.name))
+        elements = encode_input(offer, value)
         said = sharing.submission_of(
             opening.session, self.name, elements, *self.kept[opening.members]
         )

@@ -5,7 +5,7 @@ collects the input shares that it receives.
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 import msgspec
@@ -13,6 +13,7 @@ import msgspec
 from veilgrid.analytics.query import QueryRound, build_program
 from veilgrid.mpc import Mailbox, Program
 from veilgrid.mpc.inputs.batch import BulkMailbox, ProgressCallback, no_progress
+from veilgrid.mpc.inputs.bit_proofs import proof_shape
 from veilgrid.mpc.inputs.gateways import GatewayMailbox, gateways_of
 from veilgrid.mpc.inputs.layout import Integers, Layout
 from veilgrid.mpc.session.run_local import (
@@ -105,6 +106,7 @@ def run_round(
         task = make_portable_program(round_, gateways)
     else:
         task = NamedProgram(build_program, round_, partial(_mailbox_factory, gateways=gateways))
+    task = replace(task, proof=proof_shape(round_.layout, committee.count, committee.degree))
     return secure_round(
         committee, list(inputs), inputs, task, processes=processes, progress=progress
     )

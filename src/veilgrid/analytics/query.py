@@ -21,7 +21,7 @@ from veilgrid.source.messages import Encoding, ReadingEncoding
 REJECTION_REASONS: Final = {
     "invalid": "the value is not within its bounds (found by the check on shares)",
     "outside": "the value is not within its bounds (found by its gateway)",
-    "region": "its region's sums are missing or not possible, and are left out",
+    "region": "its region did not count it, or the region's sums are missing or not possible",
     "missing": "no reading",
     "unreadable": "no party could read its share",
     "contradictory": "sent different messages to different parties",
@@ -72,17 +72,24 @@ class RoundContext:
         The round's identifier and sequence number.
     time_s : Unix time
         The end of the interval that it covers.
+    members
+        The indices of the parties that compute it.
     state
         The fields ``Query.state_keys`` of the last signed result, which are equal at all parties.
     retained
         This party's shares from the round of that result; see :mod:`veilgrid.mpc.session.retained`.
+    upstream
+        For a regional committee: the main committee's result for the interval of that round, if
+        this party has received it.
     """
 
     session: bytes = b""
     number: int = 0
     time_s: int = 0
+    members: tuple[int, ...] = ()
     state: Mapping[str, Any] = field(default_factory=dict)
     retained: bytes = field(default=b"", repr=False)
+    upstream: Mapping[str, Any] = field(default_factory=dict)
 
 
 class Query(Protocol):

@@ -121,10 +121,7 @@ def _hierarchy_rows(count: int, regions: int) -> list[dict[str, Any]]:
     """
     from veilgrid.analytics.aggregate.query import AggregateSpec
     from veilgrid.analytics.aggregate.readings import Readings
-    from veilgrid.analytics.aggregate.run import (
-        aggregate_by_region,
-        aggregate_readings,
-    )
+    from veilgrid.analytics.aggregate.run import TableAggregate
     from veilgrid.analytics.local_committee import CommitteeConfig
 
     sources = build_round(AggregateWorkload("sum", count, DEGREE)).sources
@@ -134,25 +131,22 @@ def _hierarchy_rows(count: int, regions: int) -> list[dict[str, Any]]:
     config = CommitteeConfig(parties=PARTIES, degree=DEGREE)
     rows = []
     for function, modes in REGIONAL_CASES:
-        flat = aggregate_readings(readings, AggregateSpec(function=function), config).report
+        spec = AggregateSpec(function=function)
+        flat = TableAggregate(readings, spec, config).run().report
         prefix = f"{function} of {count} sources"
         rows.append(_timing_row(f"{prefix}, flat", flat["seconds"], flat["bytes"], flat["seconds"]))
         for mode in modes:
-            result, hierarchy = aggregate_by_region(
-                readings, AggregateSpec(function=function), config, mode
-            )
+            report = TableAggregate(readings, spec, config, regions=mode).run().report
             label = f"{prefix}, {regions} {MODE_LABELS[mode]} first"
-            if abs(float(result.report["value"]) / float(flat["value"]) - 1) > 1e-6:
+            if abs(float(report["value"]) / float(flat["value"]) - 1) > 1e-6:
                 raise RunAborted(f"{label}: the result differs from that of the flat aggregation")
-            rows.append(
-                _timing_row(label, hierarchy.seconds, hierarchy.byte_count, flat["seconds"])
-            )
+            rows.append(_timing_row(label, report["seconds"], report["bytes"], flat["seconds"]))
             label = f"{label}: the big committee's part"
             rows.append(
                 _timing_row(
                     label,
-                    hierarchy.main_round.seconds,
-                    hierarchy.main_round.bytes_sent,
+                    report["regions"]["cross_seconds"],
+                    report["regions"]["cross_bytes"],
                     flat["seconds"],
                 )
             )

@@ -6,18 +6,21 @@ from functools import cached_property
 from typing import Final
 
 from veilgrid.analytics.query import Query
-from veilgrid.committee.definition import CAPACITY, MARKET, QueryFiles, SingleQueryFile
-from veilgrid.committee.kinds import aggregate, capacity, market
+from veilgrid.committee.definition import CAPACITY, MARKET, QueryFiles, SingleQueryFile, SourceEntry
+from veilgrid.committee.kinds import aggregate, capacity, custom, market
 from veilgrid.committee.kinds.kind import QueryKind
 from veilgrid.machine import NodeId
+from veilgrid.mpc.inputs.bit_proofs import proof_shape
 from veilgrid.mpc.session.messages import CommitteeTerms
 from veilgrid.source.messages import Encoding, signing_name
 
-KINDS: Final = (aggregate.KIND, capacity.KIND, market.KIND)
+KINDS: Final = (aggregate.KIND, capacity.KIND, custom.KIND, market.KIND)
 
 
 def kind_of(function: str) -> QueryKind:
     """Return the kind of query that computes a function."""
+    if ":" in function:
+        return custom.KIND
     return {CAPACITY: capacity.KIND, MARKET: market.KIND}.get(function, aggregate.KIND)
 
 
@@ -72,16 +75,23 @@ class QueryConfig:
         InputError
             The bounds are invalid, or the requested noise cannot be sampled.
         """
-        return kind_of(self.file.function).build(self.file, self.mpc_parameters)
+        terms = self.mpc_parameters
+        query = kind_of(self.file.function).build(self.file, terms)
+        proof_shape(query.layout, len(terms.parties), terms.degree)  # The parties can check it.
+        return query
+
+    @cached_property
+    def _clients(self) -> tuple[SourceEntry, ...]:
+        return self.file.clients()
 
     @cached_property
     def rows(self) -> Mapping[str, int]:
         """The row index of each source."""
-        return {source.name: row for row, source in enumerate(self.file.source)}
+        return {source.name: row for row, source in enumerate(self._clients)}
 
     def invitation_key(self, source: str) -> bytes:
         """Return the public key of a source's invitation."""
-        return bytes.fromhex(self.file.source[self.rows[source]].invitation)
+        return bytes.fromhex(self._clients[self.rows[source]].invitation)
 
     def encoding(self, source: str) -> Encoding:
         """Return the encoding of a source's reading or order."""

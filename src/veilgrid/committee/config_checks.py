@@ -18,6 +18,7 @@ from veilgrid.committee.config import KINDS, kind_of
 from veilgrid.committee.daily_releases import DAY_S
 from veilgrid.committee.definition import (
     FORMAT,
+    NAME,
     MultiQueryFile,
     QueryDefinition,
     SingleQueryFile,
@@ -28,7 +29,6 @@ from veilgrid.errors import ConfigError, Finding
 
 _HEX_KEY: Final = re.compile("([0-9a-f]{64})?")
 """The key of an invitation, which is empty while a committee is being set up."""
-_NAME: Final = re.compile("[A-Za-z0-9][A-Za-z0-9_-]{0,39}")
 
 
 def check_committee(file: SingleQueryFile | MultiQueryFile, where: str) -> None:
@@ -53,7 +53,9 @@ def _check_query_names(file: MultiQueryFile, where: str) -> Iterator[Finding]:
     source_names = {entry.name for entry in file.source}
     for query in file.question:
         location = f"{where}, question {query.name[:40]}"
-        if not _NAME.fullmatch(query.name):
+        if query.regions or query.region:
+            yield Finding(location, "has regions", "give a query by regions a committee of its own")
+        if not NAME.fullmatch(query.name):
             advice = "at most 40 letters, digits, - and _"
             yield Finding(f"{location}, key name", f"is {query.name[:80]!r}", advice)
         if names.count(query.name) > 1:

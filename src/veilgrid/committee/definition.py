@@ -4,6 +4,7 @@ In options, files and JSON, a query is called ``question``. A committee is a set
 each run by an organisation, and has one unnamed query or several named ones.
 """
 
+import re
 import tomllib
 from collections.abc import Mapping
 from typing import Any, Final, Literal
@@ -11,11 +12,15 @@ from typing import Any, Final, Literal
 import msgspec
 
 from veilgrid.analytics.aggregate.confidence import DEFAULT_CONFIDENCE, Side
+from veilgrid.analytics.aggregate.query import Source
 from veilgrid.config import load
 
 FORMAT: Final = 1
 CAPACITY: Final = "capacity"
 MARKET: Final = "market"
+
+NAME: Final = re.compile("[A-Za-z0-9][A-Za-z0-9_-]{0,39}")
+"""The name of a query or a region."""
 
 
 class SourceEntry(msgspec.Struct, frozen=True, kw_only=True):
@@ -31,6 +36,11 @@ class SourceEntry(msgspec.Struct, frozen=True, kw_only=True):
         The public key of its credential file, which certifies the key that the source generates.
     failure : (scenario,), 0..1
         For ``capacity``: its failure probability in each scenario.
+    region
+        The region whose committee it sends to, if there are regions.
+    party
+        Set if the entry stands for this party of the region's committee, which forwards the
+        region's shares to the main committee.
     """
 
     name: str
@@ -40,7 +50,13 @@ class SourceEntry(msgspec.Struct, frozen=True, kw_only=True):
     baseline: float | None = None
     reliability: float | None = None
     failure: tuple[float, ...] = ()
+    region: str = ""
+    party: int | None = None
     invitation: str
+
+    def to_source(self) -> Source:
+        """Return the description that queries use."""
+        return Source(self.name, self.tier, self.lower, self.upper, self.baseline, self.reliability)
 
 
 class QueryDefinition(msgspec.Struct, frozen=True, kw_only=True):
@@ -49,7 +65,8 @@ class QueryDefinition(msgspec.Struct, frozen=True, kw_only=True):
     Attributes
     ----------
     function
-        A function of ``veilgrid aggregate``, or ``capacity`` or ``market``.
+        A function of ``veilgrid aggregate``, or ``capacity`` or ``market``, or ``MODULE:NAME`` of
+        a user's own query.
     level, trim, side, confidence, minimum
         The level of a quantile or CVaR, the fraction trimmed at each end, the side and level of the
         confidence bound, and the number of valid readings without which nothing is revealed.
@@ -57,6 +74,10 @@ class QueryDefinition(msgspec.Struct, frozen=True, kw_only=True):
         Rating of the transformer or line, with which the result is compared.
     epsilon, delta
         The differential-privacy guarantee of all results of a day together.
+    noise
+        Who adds the noise; if empty, the parties jointly (``committee``).
+    regions, region
+        Whether the committee combines regional ones, or the name of the region that it computes.
     learns
         Whether sources are weighted by their reputation from past rounds.
     every_s
@@ -89,6 +110,9 @@ class QueryDefinition(msgspec.Struct, frozen=True, kw_only=True):
     rating: float | None = None
     epsilon: float | None = None
     delta: float | None = None
+    noise: Literal["", "committee", "devices", "local"] = ""
+    regions: bool | None = None
+    region: str = ""
     learns: bool = False
     on_request: bool = False
     scenarios: tuple[str, ...] = ()
@@ -105,6 +129,14 @@ class SingleQueryFile(QueryDefinition, frozen=True, kw_only=True):
 
     format: int
     source: tuple[SourceEntry, ...]
+
+    def clients(self) -> tuple[SourceEntry, ...]:
+        """Return the entries that send to this committee; the others belong to other ones."""
+        if self.regions:
+            return tuple(entry for entry in self.source if entry.party is not None)
+        if self.region:
+            return tuple(entry for entry in self.source if entry.region == self.region)
+        return self.source
 
 
 class NamedQuery(QueryDefinition, frozen=True, kw_only=True):

@@ -22,6 +22,7 @@ import msgspec
 from veilgrid.analytics.query import REJECTION_REASONS, RoundContext, build_program
 from veilgrid.committee.config import QueryConfig
 from veilgrid.committee.dp_budget import DayBudget, recent_charges
+from veilgrid.committee.forwarding import SharesComputed, UpstreamResult
 from veilgrid.committee.held_readings import HeldMailbox
 from veilgrid.committee.messages import (
     IntervalEnded,
@@ -51,8 +52,9 @@ from veilgrid.mpc.session.messages import (
     RoundEnded,
     RoundEntered,
 )
-from veilgrid.mpc.session.retained import RETAINED
+from veilgrid.mpc.session.retained import FORWARDED, RETAINED
 from veilgrid.mpc.session.run_local import RoundTimeouts
+from veilgrid.mpc.session.threshold import cheaters_detected
 from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import SupportsSigning, verify
 from veilgrid.source import messages as wire
@@ -115,7 +117,7 @@ class CommitteeParty:
         self._now_s: int | None = None
         self._budget = DayBudget(config.query, records)
         self._group: PartyGroup = ((), 0)
-        self._entered_group = self._group
+        self._entered_group: PartyGroup = self._group
         self._held: dict[PartyGroup, HeldMailbox] = {}
         self._previous_session = b""
         self._enrolled: dict[str, bytes] = {}
@@ -148,6 +150,9 @@ class CommitteeParty:
                 pass
             case Received(sender, IntervalEnded(time_s)) if sender == self.me:
                 self._now_s = time_s
+                return []
+            case Received(sender, UpstreamResult(fields)) if sender == self.me:
+                self._state.upstream = fields
                 return []
             case Received(sender, RoundTime(number) as round_time) if sender == self._coordinator:
                 self._round_times = dict(
@@ -370,11 +375,11 @@ class CommitteeParty:
         summary_signature = (
             self._signer.sign(result_page.SUMMARY_DOMAIN, summary) if summary else b""
         )
-        return [
-            Send(
-                self._coordinator, PartyResult(outcome.number, result, signature, summary_signature)
-            )
-        ]
+        signed = PartyResult(outcome.number, result, signature, summary_signature)
+        effects: list[Effect] = [Send(self._coordinator, signed)]
+        if is_finished and FORWARDED in outcome.result:
+            effects.append(Decide(SharesComputed(self._context.time_s, outcome.result[FORWARDED])))
+        return effects
 
     def _on_published(self, published: PublishedResult) -> list[Effect]:
         if not self._is_signed(published.line):
@@ -432,6 +437,7 @@ def encode_result(
         "value": None,
         "parties": outcome.members,
         "degree": outcome.degree,
+        "cheaters_detected": cheaters_detected(len(outcome.members), outcome.degree),
         **({"renewed": message_hashes} if file.hold_s else {}),
     }
     if outcome.kind == "refused":
@@ -440,9 +446,9 @@ def encode_result(
     details = config.query.decode_result(outcome.result, context)
     flags = outcome.result["flags"]
     rejected = [
-        {"source": name, "reason": _describe_rejection(flags[name])}
-        for name in config.rows
-        if name in flags
+        {"source": entry.name, "reason": _describe_rejection(flags[entry.name])}
+        for entry in file.source
+        if entry.name in flags
     ]
     payload |= {"confidence": file.confidence, **details, "rejected": rejected}
     return json.dumps(payload).encode()

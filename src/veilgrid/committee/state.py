@@ -44,6 +44,8 @@ class QueryState:
     ----------
     round_number
         The round whose result holds the state; 0 before the first.
+    upstream
+        For a regional committee: the last result of the main committee.
     """
 
     def __init__(
@@ -53,7 +55,9 @@ class QueryState:
         self._is_signed = is_signed
         numbers = [record.number for record in records if isinstance(record, StateUpdated)]
         self.round_number = max(numbers, default=0)
+        self.upstream: Mapping[str, Any] = {}
         self._line = b""
+        self._time_s = 0
         self._fields: Mapping[str, Any] = {}
         self._retained: dict[tuple[int, PartyGroup], bytes] = {}
 
@@ -76,6 +80,7 @@ class QueryState:
                 f"{result['round']}, not {self.round_number}"
             )
         self._line = line
+        self._time_s = result["time"]
         self.round_number = result["round"]
         self._fields = {key: result[key] for key in config.query.state_keys if key in result}
         return ""
@@ -84,7 +89,13 @@ class QueryState:
         """Return the context of a round; only the group that computed shares can use them."""
         retained = self._retained.get((self.round_number, group), b"")
         return RoundContext(
-            session=session, number=number, time_s=time_s, state=self._fields, retained=retained
+            session=session,
+            number=number,
+            time_s=time_s,
+            members=group[0],
+            state=self._fields,
+            retained=retained,
+            upstream=self.upstream if self.upstream.get("time") == self._time_s else {},
         )
 
     def retain(self, number: int, group: PartyGroup, shares: bytes) -> None:

@@ -30,6 +30,7 @@ from veilgrid.mpc.field.lagrange import (
 from veilgrid.mpc.interface import CheckFailed, ShareSource, canonical, read_elements
 from veilgrid.mpc.multiplication_check import ProductClaim, verify_all
 from veilgrid.mpc.rounds import EMPTY, MpcCoroutine, Round, dissenting_parties, run_concurrently
+from veilgrid.mpc.session.threshold import require_honest_majority
 from veilgrid.mpc.shamir import open_shares
 from veilgrid.mpc.shares import Shares, check_bound, concatenate
 
@@ -188,7 +189,7 @@ class Engine:
 
         Each party's product, masked, is a summand of the masked result, which is opened.
         """
-        invariant(2 * self.degree < self.n, "multiplication needs 2 degree + 1 <= parties")
+        require_honest_majority(self.n, self.degree, "multiplying shares")
         if len(local) <= _CHUNK:
             mask, summands = self._mask_products(field, local)
         else:  # Work in pieces that fit in the processor's cache.
@@ -244,7 +245,7 @@ class Engine:
 
     def and_bits(self, a: UInt64Array, b: UInt64Array) -> MpcCoroutine[UInt64Array]:
         """Return the conjunction of bit-sliced shared bits, shape (..., word, 3) [mpc 5.1]."""
-        invariant(2 * self.degree < self.n, "multiplication needs 2 degree + 1 <= parties")
+        require_honest_majority(self.n, self.degree, "comparing shares")
         shape = a.shape
         left = np.ascontiguousarray(a).reshape(-1, 3)
         right = np.ascontiguousarray(b).reshape(-1, 3)

@@ -45,7 +45,7 @@ def with_unit(text: str, unit: str) -> str:
 
 def describe_noise(deviation: float, noise_unit: str) -> str:
     """Describe the size of the noise from the JSON fields ``noise_sd`` and ``noise_unit``."""
-    unit = "" if noise_unit == "as the value" else "devices per bin"
+    unit = "" if noise_unit == "as the value" else "devices per count"
     return with_unit(f"noise standard deviation {deviation:,.4g}", unit)
 
 

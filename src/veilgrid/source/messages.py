@@ -27,6 +27,27 @@ LEAVE_DOMAIN: Final = "committee/1/leaving"
 SOURCE_LIST_DOMAIN: Final = "committee/1/listing"
 
 
+class NoiseEncoding(msgspec.Struct, frozen=True):
+    """The noise that a source adds for differential privacy [analytics 7.2].
+
+    Attributes
+    ----------
+    kind, variance : fixed-point units squared
+        ``skellam`` or ``gaussian``, and the numerator and denominator of its variance.
+    bound
+        The magnitude above which a draw is repeated.
+    draws, weights
+        The number of draws that precede the reading, and the weights of the bits in which each is
+        sent. If there are none, one draw is added to the reading itself.
+    """
+
+    kind: str
+    variance: tuple[int, int]
+    bound: int
+    draws: int = 0
+    weights: tuple[int, ...] = ()
+
+
 class ReadingEncoding(msgspec.Struct, frozen=True):
     """How a reading is encoded as field elements that can be validated on shares [analytics 1.1].
 
@@ -44,6 +65,11 @@ class ReadingEncoding(msgspec.Struct, frozen=True):
         Histogram bin edges in fixed-point units; empty without a histogram.
     offsets
         The weights of the bits in which the distance from a bin's lower edge is encoded.
+    noise
+        The noise that the source adds; omitted if it adds none.
+    shares
+        For a party of a regional committee, the number of elements that it sends instead of a
+        reading; otherwise omitted.
     """
 
     scale: float
@@ -52,6 +78,8 @@ class ReadingEncoding(msgspec.Struct, frozen=True):
     weights: tuple[int, ...]
     edges: tuple[int, ...] = ()
     offsets: tuple[int, ...] = ()
+    noise: NoiseEncoding | msgspec.UnsetType = msgspec.UNSET
+    shares: int | msgspec.UnsetType = msgspec.UNSET
 
 
 class OrderEncoding(msgspec.Struct, frozen=True):

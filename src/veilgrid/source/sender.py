@@ -27,10 +27,12 @@ from veilgrid.errors import ConfigError, Finding, HandshakeFailed, SetupError, U
 from veilgrid.secret import Secret
 from veilgrid.signature import Signer
 from veilgrid.source import messages as wire
+from veilgrid.source.bit_proof import append_proof
 from veilgrid.source.https import REQUEST_TIMEOUT_S, CoordinatorConnection
 from veilgrid.source.key_file import KeyFile, RegisteredKeys
 from veilgrid.source.result_page import SUMMARY_DOMAIN, excerpt_of
 from veilgrid.source.sharing import (
+    PRIME,
     decode_award,
     encode_order,
     encode_reading,
@@ -88,6 +90,13 @@ class Order:
 
     quantity: float
     price: float
+
+
+@dataclass(frozen=True, slots=True)
+class RegionalShares:
+    """The input of a regional committee's party: field elements of 16 bytes each."""
+
+    elements: bytes = field(repr=False)
 
 
 def read_invitation(path: Path) -> wire.Invitation:
@@ -259,7 +268,9 @@ class Sender:
             time.sleep(min(_RETRY_DELAY_S, max(deadline - time.monotonic(), 0.0)))
         raise Unreachable(f"{reason} within {wait_s:g} s; is the committee running?")
 
-    def send(self, offer: wire.RoundOffer, reading: float | Order) -> Result | None:
+    def send(
+        self, offer: wire.RoundOffer, reading: float | Order | RegionalShares
+    ) -> Result | None:
         """Send a reading, or a market order, in the offered round.
 
         The result is None if it has to be sent again in the next round.
@@ -281,7 +292,7 @@ class Sender:
         number, session = offer.announcement.number, offer.announcement.session
         self.last_round = number
         self._keys.mark_round_used(self.query, number)
-        elements = _encode_input(offer, reading)
+        elements = encode_input(offer, reading)
         source = self.invitation.source
         submission = submission_of(
             session, source, elements, dict(keys.master_seeds), keys.mac_keys
@@ -474,7 +485,29 @@ def _decode_signed(
     return json.loads(bytes(signed.result)), wire.signers_of(signed, keys, domain)
 
 
-def _encode_input(offer: wire.RoundOffer, value: float | Order) -> list[int]:
+def encode_input(offer: wire.RoundOffer, value: float | Order | RegionalShares) -> list[int]:
+    """Return the elements of a message, with a proof if the parties have no honest majority.
+
+    Raises
+    ------
+    ConfigError
+        The round expects another kind of input.
+    """
+    size = msgspec.UNSET if offer.form is None else offer.form.shares
+    if isinstance(value, RegionalShares) or size is not msgspec.UNSET:
+        data = value.elements if isinstance(value, RegionalShares) else b""
+        if len(data) // 16 != size:
+            problem = "and this input do not belong to the same query by regions"
+            advice = "create the main and the regional committees with the same table and options"
+            raise ConfigError([Finding("the query", problem, advice)])
+        return [int.from_bytes(data[at : at + 16], "little") for at in range(0, len(data), 16)]
+    elements = _encode_value(offer, value)
+    if 2 * offer.announcement.degree < len(offer.announcement.members):
+        return elements
+    return append_proof(elements, secrets.randbelow(PRIME), PRIME)
+
+
+def _encode_value(offer: wire.RoundOffer, value: float | Order) -> list[int]:
     """Encode a reading or an order, whichever the round expects."""
     if offer.order is not None and isinstance(value, Order):
         return encode_order(offer.order, value.quantity, value.price)

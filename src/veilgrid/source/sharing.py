@@ -21,13 +21,16 @@ import msgspec
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from nacl.public import PublicKey, SealedBox
 
+from veilgrid.secret import Randomness, SystemRandomness
 from veilgrid.signature import SupportsSigning
 from veilgrid.source.messages import (
+    NoiseEncoding,
     OrderEncoding,
     ReadingEncoding,
     SourceRegistration,
     SourceSubmission,
 )
+from veilgrid.source.noise import sample_noise
 
 PRIME: Final = 2**127 - 1
 Members = tuple[int, ...]
@@ -40,14 +43,33 @@ _KEY_LENGTH: Final = 16
 _FIXED_POINT_MAX: Final = 2.0**52
 
 
-def encode_reading(encoding: ReadingEncoding, reading: float) -> list[int]:
-    """Encode a reading as field elements; one outside its bounds fails validation."""
+def encode_reading(
+    encoding: ReadingEncoding, reading: float, randomness: Randomness | None = None
+) -> list[int]:
+    """Encode a reading as field elements, with fresh noise if the encoding asks for it.
+
+    A reading outside its bounds fails validation, unless noise is added to it: it is then clipped.
+    """
     scaled = reading / encoding.baseline * encoding.scale
     value = (
         round(min(max(scaled, -_FIXED_POINT_MAX), _FIXED_POINT_MAX))
         if scaled == scaled
         else int(_FIXED_POINT_MAX)
     )
+    noise = encoding.noise
+    if not isinstance(noise, NoiseEncoding):
+        return _encode_value(encoding, value)
+    variance, count = Fraction(*noise.variance), max(noise.draws, 1)
+    draws = sample_noise(randomness or SystemRandomness(), noise.kind, variance, noise.bound, count)
+    if noise.draws:
+        shares = [bit for draw in draws for bit in _bits(noise.weights, draw + noise.bound)]
+        return shares + _encode_value(encoding, value)
+    lower = encoding.lower + noise.bound
+    upper = encoding.lower + sum(encoding.weights) - noise.bound
+    return _encode_value(encoding, min(max(value, lower), upper) + draws[0])
+
+
+def _encode_value(encoding: ReadingEncoding, value: int) -> list[int]:
     elements = _bits(encoding.weights, value - encoding.lower)
     if not encoding.edges:
         return elements

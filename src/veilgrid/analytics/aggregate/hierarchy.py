@@ -1,286 +1,233 @@
-"""MPC programs for hierarchical aggregation by region [analytics 4].
+"""The rounds of an aggregate by regions, for regional committees and the main one [analytics 4].
 
-A region is a feeder or an edge gateway with its own sources. Its sums are computed in cleartext by
-its gateway or on shares by a small regional committee. The main committee receives one input per
-region, checks it against the bounds of the region's sources, and reveals only the overall result.
-
-A *flat* round has no regions, and a round's *plan* is its public encoding and weights. The layout's
-parts ``first`` and ``second`` are the weighted sums of the readings and of their squares. For bin
-``k`` of a histogram, ``count k`` is the weight in the bin, ``part k`` the weighted sum of offsets
-from its lower edge, and ``room k`` the slack variable that proves those offsets to be within the
-bin.
+A regional committee computes the *summary* of its sources (:mod:`.summary`) and never opens it.
+Each of its parties instead *forwards* its shares as an input of the main committee, which checks
+that they fit together, adds the regions up and releases the statistic. A forwarded input begins
+with a public *header*, which says which parties computed it and which sources count with which
+weight.
 """
 
+import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property, reduce
 from typing import Any, Final
 
+import msgspec
 import numpy as np
 
 from veilgrid.analytics.aggregate.program import AggregateRound
-from veilgrid.analytics.aggregate.query import RoundPlan, histogram_statistic, pack_result
-from veilgrid.analytics.aggregate.robust import Histogram, SharedStatistic, number_layout
+from veilgrid.analytics.aggregate.summary import Summary
+from veilgrid.analytics.dp.noise_inputs import add_noise_parts, list_noise_clients
+from veilgrid.analytics.reputation.weights import WEIGHT_MAX
 from veilgrid.mpc import Mpc, MpcCoroutine, Shares, concatenate
+from veilgrid.mpc.field.fields import BOUND_MAX, PRIME_FIELD, UInt64Array, decode, words_of
+from veilgrid.mpc.field.lagrange import constants, parity_rows
 from veilgrid.mpc.inputs.batch import BulkBatch
-from veilgrid.mpc.inputs.layout import Integers, Layout, LinearEquation, Number
+from veilgrid.mpc.inputs.layout import Integers, Layout, Unchecked
+from veilgrid.mpc.session.retained import FORWARDED, retain
+from veilgrid.mpc.session.threshold import has_honest_majority
 
-LINEAR_FUNCTIONS: Final = ("sum", "mean", "weighted-mean", "variance")
-"""Functions that need only each region's sums; the others need its histogram."""
-
-_SUM_BITS: Final = 61
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CrossRegionalRound:
-    """The public parameters of the cross-regional round.
-
-    Attributes
-    ----------
-    round_
-        The equivalent round without regions, which determines the weights and the scale.
-    regions
-        The names of the regions, in order.
-    members : by region
-        Indices of the region's accepted sources; these are public, as in a flat round.
-    """
-
-    round_: AggregateRound
-    regions: tuple[str, ...]
-    members: tuple[tuple[int, ...], ...]
-
-    def plan(self) -> RoundPlan:
-        """Return the encoding and weights of the equivalent round without regions."""
-        return self.round_.plan()
-
-    @property
-    def accepted_rows(self) -> list[int]:
-        """Return the indices of all accepted sources."""
-        return sorted(row for rows in self.members for row in rows)
-
-    @property
-    def layout(self) -> Layout:
-        """The layout of a region's input."""
-        return region_layout(self)
-
-    @property
-    def count_min(self) -> int:
-        """The minimum number of regions: with one, its own result would be revealed."""
-        return 2
-
-    def evaluate(self, mpc: Mpc, batch: BulkBatch) -> MpcCoroutine[dict[str, Any]]:
-        """Open the statistic of all regions, in the form of a flat round's output."""
-        return compute_cross_regional(mpc, batch, self, self.plan())
+_WEIGHT_BITS: Final = WEIGHT_MAX.bit_length()
+_WEIGHTS_PER_ELEMENT: Final = 9
+_DIGEST_BYTES: Final = 15
 
 
-def uses_sums(plan: RoundPlan) -> bool:
-    """Return whether regions submit sums rather than histograms."""
-    return plan.method == "linear"
+@dataclass(frozen=True, slots=True)
+class Region:
+    """A region's name and the indices of its sources."""
+
+    name: str
+    rows: tuple[int, ...]
+
+    def client(self, party: int) -> str:
+        """Return the name under which a party of the region submits to the main committee."""
+        return f"{self.name}/party-{party}"
 
 
-def needs_squares(plan: RoundPlan) -> bool:
-    """Return whether regions also submit a sum of squares, for the variance."""
-    return plan.spec.function != "sum"
-
-
-# -- the input of a region -----------------------------------------------------------------------
-
-
-def squares_shift(plan: RoundPlan, rows: Sequence[int]) -> int:
-    """Return how many low bits to drop from a sum of squares so that it fits one number."""
-    largest = np.maximum(np.abs(plan.lower), np.abs(plan.upper))
-    total = sum(int(plan.weights[row]) * int(largest[row]) ** 2 for row in rows)
-    return max(total.bit_length() - _SUM_BITS, 0)
-
-
-def weighted_sums(
-    plan: RoundPlan, rows: Sequence[int], fixed_point_values: Integers
-) -> tuple[int, int]:
-    """Return the weighted sum and the weighted sum of squares of some sources' readings."""
-    pairs = [(int(plan.weights[row]), int(fixed_point_values[row])) for row in rows]
-    return sum(w * v for w, v in pairs), sum(w * v * v for w, v in pairs)
-
-
-def region_layout(parameters: CrossRegionalRound) -> Layout:
-    """Return the layout of a region's input, limited to what its sources' bounds allow."""
-    plan = parameters.plan()
-    if uses_sums(plan):
-        return _sums_layout(plan, parameters)
-    widths, region_weights = np.diff(plan.histogram_edges), _region_weights(plan, parameters)
-    parts: list[Number] = []
-    constraints = [
-        LinearEquation(tuple((f"count {k}", 1) for k in range(len(widths))), region_weights)
-    ]
-    for k, width in enumerate(widths.tolist()):
-        offset_sum_max = region_weights * (width - 1)
-        parts += [Number(f"count {k}", 0, region_weights), Number(f"part {k}", 0, offset_sum_max)]
-        parts.append(Number(f"room {k}", 0, offset_sum_max))
-        constraints.append(
-            LinearEquation(((f"part {k}", 1), (f"room {k}", 1), (f"count {k}", 1 - width)))
-        )
-    return Layout(tuple(parts), tuple(constraints))
-
-
-def _region_weights(plan: RoundPlan, parameters: CrossRegionalRound) -> Integers:
-    return np.array([int(plan.weights[list(rows)].sum()) for rows in parameters.members], np.int64)
-
-
-def _sums_layout(plan: RoundPlan, parameters: CrossRegionalRound) -> Layout:
-    """Return the layout of a sum and, if the variance is needed, a sum of squares."""
-    sum_bounds = [
-        [int((plan.weights[list(rows)] * bound[list(rows)]).sum()) for rows in parameters.members]
-        for bound in (plan.lower, plan.upper)
-    ]
-    parts = [Number("first", np.array(sum_bounds[0], np.int64), np.array(sum_bounds[1], np.int64))]
-    if needs_squares(plan):
-        largest = np.maximum(np.abs(plan.lower), np.abs(plan.upper))
-        shift = squares_shift(plan, parameters.accepted_rows)
-        squares_max = [
-            weighted_sums(plan, rows, largest)[1] >> shift for rows in parameters.members
-        ]
-        parts.append(Number("second", 0, np.array(squares_max, np.int64)))
-    return Layout(tuple(parts))
-
-
-def encode_region_inputs(
-    parameters: CrossRegionalRound, summaries: Sequence[Mapping[str, int]]
-) -> Integers:
-    """Encode each region's sums or histogram, given by part name, as (region, element)."""
-    columns = {name: np.array([summary[name] for summary in summaries]) for name in summaries[0]}
-    return region_layout(parameters).encode(columns)
-
-
-def summarise_sums(
-    parameters: CrossRegionalRound, weighted_sum: int, sum_of_squares: int
-) -> dict[str, int]:
-    """Return a region's sums by the names of the layout's parts."""
-    plan = parameters.plan()
-    summary = {"first": weighted_sum}
-    if needs_squares(plan):
-        summary["second"] = sum_of_squares >> squares_shift(plan, parameters.accepted_rows)
-    return summary
-
-
-def summarise_histogram(
-    parameters: CrossRegionalRound, rows: Sequence[int], fixed_point_values: Integers
-) -> dict[str, int]:
-    """Return the weighted histogram of a region's readings, as its gateway computes it."""
-    plan = parameters.plan()
-    edges, widths = plan.histogram_edges, np.diff(plan.histogram_edges)
-    indices = list(rows)
-    bin_index = np.searchsorted(edges, fixed_point_values[indices], side="right") - 1
-    weights = plan.weights[indices]
-    counts = np.bincount(bin_index, weights, len(widths)).astype(np.int64)
-    weighted_offsets = weights * (fixed_point_values[indices] - edges[bin_index])
-    offset_sums = np.zeros(len(widths), np.int64)
-    np.add.at(offset_sums, bin_index, weighted_offsets)
-    summary: dict[str, int] = {}
-    for k, width in enumerate(widths.tolist()):
-        summary |= {f"count {k}": int(counts[k]), f"part {k}": int(offset_sums[k])}
-        summary[f"room {k}"] = int(counts[k]) * (width - 1) - int(offset_sums[k])
-    return summary
-
-
-# -- the main committee --------------------------------------------------------------------------
-
-
-def compute_cross_regional(
-    mpc: Mpc, batch: BulkBatch, parameters: CrossRegionalRound, plan: RoundPlan
-) -> MpcCoroutine[dict[str, Any]]:
-    """Compute and open the statistic of all regions with a valid input."""
-    accepted_regions = np.flatnonzero(batch.is_counted)
-    accepted_rows = sorted(row for index in accepted_regions for row in parameters.members[index])
-    weights = np.zeros(len(plan.names), np.int64)
-    weights[accepted_rows] = plan.weights[accepted_rows]
-    if uses_sums(plan):
-        statistic = yield from _combine_sums(mpc, batch, parameters, plan, weights)
-    else:
-        statistic = yield from histogram_statistic(
-            mpc, _merge_histograms(batch, plan, weights), plan, weights
-        )
-    opened = yield from mpc.open(statistic.numerators)
-    return pack_result(statistic, opened, accepted_rows, batch.flags)
-
-
-def _combine_sums(
-    mpc: Mpc, batch: BulkBatch, parameters: CrossRegionalRound, plan: RoundPlan, weights: Integers
-) -> MpcCoroutine[SharedStatistic]:
-    weighted_sum = batch.number("first").sum()  # Rejected regions contribute zero.
-    if not needs_squares(plan):
-        return SharedStatistic(weighted_sum, 1, 1, 0)
-    total_weight, shift = int(weights.sum()), squares_shift(plan, parameters.accepted_rows)
-    squares = batch.number("second").sum() * (1 << shift)
-    square = yield from mpc.inner_product(weighted_sum, weighted_sum)
-    return SharedStatistic(
-        concatenate([weighted_sum, squares * total_weight - square]),
-        total_weight,
-        total_weight**2,
-        0,
-    )
-
-
-def _merge_histograms(batch: BulkBatch, plan: RoundPlan, weights: Integers) -> Histogram:
-    """Return the secret-shared histogram of all regions together."""
-    edges, total_weight = plan.histogram_edges, int(weights.sum())
-    widths = np.diff(edges).tolist()
-    centre = int(edges[len(edges) // 2])
-
-    def column(name: str) -> list[Shares]:
-        return [batch.number(f"{name} {k}").sum() for k in range(len(widths))]
-
-    counts = concatenate(column("count")).with_bound(total_weight)
-    offset_sums = concatenate(column("part")).with_bound(total_weight * max(widths))
-    centred_edges = edges - centre
-    sums = counts * [int(edge) for edge in centred_edges[:-1]] + offset_sums
-    return Histogram(
-        counts,
-        sums.with_bound(total_weight * int(np.abs(centred_edges).max())),
-        offset_sums,
-        centred_edges,
-        centre,
-        total_weight,
-    )
-
-
-# -- a region's own committee --------------------------------------------------------------------
+def group_regions(names: Sequence[str]) -> tuple[Region, ...]:
+    """Return the regions in alphabetical order, given the region of each source."""
+    rows: dict[str, list[int]] = {name: [] for name in sorted(set(names))}
+    for row, name in enumerate(names):
+        rows[name].append(row)
+    return tuple(Region(name, tuple(members)) for name, members in rows.items())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RegionRound:
-    """The public parameters of one regional committee's round.
-
-    Attributes
-    ----------
-    round_
-        The round of all sources in all regions.
-    rows
-        Indices of this region's sources.
-    """
+    """The round of one regional committee; ``round_`` describes all sources of all regions."""
 
     round_: AggregateRound
-    rows: tuple[int, ...]
+    region: Region
 
     @property
     def layout(self) -> Layout:
-        """The layout of a source's input: one reading within its bounds."""
-        plan, rows = self.round_.plan(), list(self.rows)
-        return number_layout(plan.lower[rows], plan.upper[rows])
+        """The layout of a source's input."""
+        return self.round_.layout.for_rows(np.array(self.region.rows))
 
     @property
     def count_min(self) -> int:
-        """The number of valid readings without which the region's sums are not revealed."""
-        return self.round_.count_min
+        """One reading is enough, because the region reveals no statistic."""
+        return 1
+
+    def evaluate(
+        self, mpc: Mpc, batch: BulkBatch, reliabilities: Shares | None = None
+    ) -> MpcCoroutine[dict[str, Any]]:
+        """Return the sources' public weights, and this party's shares of their summary."""
+        rows = np.array(self.region.rows)
+        summary, weights = yield from self.round_.summarise(mpc, batch, rows, reliabilities)
+        yield from mpc.verify_and_agree()
+        shares = retain(concatenate(summary.values()))
+        return {"weights": weights[rows].tolist(), "flags": batch.flags, FORWARDED: shares}
+
+
+@dataclass(frozen=True, kw_only=True)
+class MainRound:
+    """The round of the main committee, whose clients are the parties of the regional committees.
+
+    Attributes
+    ----------
+    round_, regions
+        All sources, and their regions. Every committee has the same size and degree.
+    time_s : Unix time
+        The end of the interval, which the regions must have summarised.
+    """
+
+    round_: AggregateRound
+    regions: tuple[Region, ...]
+    time_s: int = 0
+
+    @property
+    def clients(self) -> tuple[str, ...]:
+        """The regions' parties, followed by this committee's own if they add noise."""
+        parties = range(1, self.round_.parties + 1)
+        regional = [region.client(party) for region in self.regions for party in parties]
+        return (*regional, *list_noise_clients(self.round_.noise))
+
+    @cached_property
+    def _sizes(self) -> dict[str, int]:
+        bounds = self.round_.contents.bounds(np.zeros(len(self.round_.sources), np.int64))
+        return {name: len(elements) for name, elements in bounds.items()}
+
+    @property
+    def _weight_elements(self) -> int:
+        return -(-max(len(region.rows) for region in self.regions) // _WEIGHTS_PER_ELEMENT)
+
+    @property
+    def layout(self) -> Layout:
+        """The layout of a forwarded input."""
+        header = Unchecked("header", 3 + self._weight_elements)
+        layout = Layout((header, Unchecked("shares", sum(self._sizes.values()))))
+        return with_party_noise(layout, self.round_, len(self.clients))
+
+    @property
+    def count_min(self) -> int:
+        """The minimum applies to the sources, so it is checked later."""
+        return 1
+
+    def _digest(self, degree: int) -> int:
+        """Return a hash of the parameters and the interval, which must be those of the regions."""
+        parameters = msgspec.msgpack.encode((self.round_, self.regions, self.time_s, degree))
+        return int.from_bytes(hashlib.sha256(parameters).digest()[:_DIGEST_BYTES])
+
+    def encode(
+        self, output: Mapping[str, Any], number: int, members: Sequence[int], degree: int
+    ) -> list[int]:
+        """Return what a party forwards, given its output of a regional round.
+
+        ``number``, ``members`` and ``degree`` identify that round and the parties that computed it.
+        """
+        packed = [0] * self._weight_elements
+        for position, weight in enumerate(output["weights"]):
+            element, place = divmod(position, _WEIGHTS_PER_ELEMENT)
+            packed[element] += weight << _WEIGHT_BITS * place
+        header = [self._digest(degree), number, sum(1 << member for member in members), *packed]
+        return [*header, *decode(words_of(output[FORWARDED]).reshape(-1, 2))]
 
     def evaluate(self, mpc: Mpc, batch: BulkBatch) -> MpcCoroutine[dict[str, Any]]:
-        """Open only the region's sums, and list the accepted and the rejected sources."""
-        plan = self.round_.plan()
-        weights = [int(weight) for weight in plan.weights[list(self.rows)]]
-        value = batch.number("value")
-        sums = [value.weighted_sum(weights)]
-        if needs_squares(plan):
-            sums.append((yield from mpc.inner_product(value * weights, value)))
-        numbers = yield from mpc.open(concatenate(sums))
-        return {
-            "numbers": [str(number) for number in numbers],
-            "counted": np.flatnonzero(batch.is_counted).tolist(),
-            "flags": batch.flags,
-        }
+        """Open the statistic of the regions whose shares are complete and consistent."""
+        round_, client_count = self.round_, len(batch.names)
+        opened = yield from mpc.open(batch.rows("header"))
+        headers = np.array(opened, object).reshape(client_count, -1).tolist()
+        shares = batch.rows("shares").data.reshape(client_count, -1, 2)
+        digest = self._digest(round_.degree)
+        summaries, weights = [], np.zeros(len(round_.sources), np.int64)
+        for index, region in enumerate(self.regions):
+            clients = slice(index * round_.parties, (index + 1) * round_.parties)
+            members = self._find_members(headers[clients], digest)
+            if not members:
+                continue
+            summary = yield from self._interpolate(mpc, shares[clients][members])
+            if summary is not None:
+                summaries.append(summary)
+                weights[list(region.rows)] = _unpack_weights(headers[clients][members[0]], region)
+        total = reduce(PRIME_FIELD.add, summaries, PRIME_FIELD.zeros(shares.shape[1]))
+        summary_by_name = split_summary(mpc.wrap(total, 0), self._sizes)
+        return (yield from release_regions(mpc, batch, round_, summary_by_name, weights))
+
+    def _find_members(self, headers: Sequence[Sequence[int]], digest: int) -> list[int]:
+        """Return the positions of the parties that computed a summary, if all have forwarded it.
+
+        They outnumber the degree, so an honest one vouches for their common header.
+        """
+        parties, degree = self.round_.parties, self.round_.degree
+        count_min = 2 * degree + 1 if has_honest_majority(parties, degree) else degree + 2
+        for header in headers:
+            members = [position for position in range(parties) if header[2] >> position + 1 & 1]
+            is_complete = all(headers[position] == header for position in members)
+            if header[0] == digest and len(members) >= count_min and is_complete:
+                return members
+        return []
+
+    def _interpolate(self, mpc: Mpc, shares: UInt64Array) -> MpcCoroutine[UInt64Array | None]:
+        """Return shares of what a region has shared, or None if one of its shares is wrong.
+
+        The parity checks that are opened depend only on the errors, and not on the summary.
+        """
+        secret, *checks = (
+            PRIME_FIELD.combine(constants(PRIME_FIELD, row), shares)
+            for row in parity_rows(PRIME_FIELD, len(shares), self.round_.degree)
+        )
+        syndromes = yield from mpc.open(mpc.wrap(np.concatenate(checks), BOUND_MAX))
+        return None if any(syndromes) else secret
+
+
+def _unpack_weights(header: Sequence[int], region: Region) -> list[int]:
+    packed = header[3:]
+    places = (divmod(position, _WEIGHTS_PER_ELEMENT) for position in range(len(region.rows)))
+    return [
+        packed[element] >> _WEIGHT_BITS * place & 2**_WEIGHT_BITS - 1 for element, place in places
+    ]
+
+
+def split_summary(elements: Shares, sizes: Mapping[str, int]) -> Summary:
+    """Return a summary from its concatenated vectors."""
+    summary, start = {}, 0
+    for name, size in sizes.items():
+        summary[name] = elements[start : start + size]
+        start += size
+    return summary
+
+
+def party_noise_mask(round_: AggregateRound, client_count: int) -> Integers:
+    """Return 1 for the main committee's clients that carry its parties' noise, else 0."""
+    first = client_count - len(list_noise_clients(round_.noise))
+    return (np.arange(client_count) >= first).astype(np.int64)
+
+
+def with_party_noise(layout: Layout, round_: AggregateRound, client_count: int) -> Layout:
+    """Extend the main committee's layout by noise shares if its parties add them."""
+    adds_noise = party_noise_mask(round_, client_count)
+    if round_.noise is None or not adds_noise.any():
+        return layout
+    return add_noise_parts(layout, round_.noise, adds_noise)
+
+
+def release_regions(
+    mpc: Mpc, batch: BulkBatch, round_: AggregateRound, summary: Summary, weights: Integers
+) -> MpcCoroutine[dict[str, Any]]:
+    """Open the statistic of the regions' total; a source without weight is flagged ``region``."""
+    bounded = round_.contents.with_bounds(summary, weights)
+    output = yield from round_.release(mpc, batch, bounded, weights)
+    names = round_.plan().names
+    return output | {"flags": {names[row]: "region" for row in np.flatnonzero(weights == 0)}}

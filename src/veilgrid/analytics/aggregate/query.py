@@ -42,6 +42,7 @@ from veilgrid.errors import Finding, InputError, InvariantError
 from veilgrid.mpc import Mpc, MpcCoroutine, Shares, concatenate
 from veilgrid.mpc.inputs.batch import BulkBatch, Mask
 from veilgrid.mpc.inputs.layout import Integers, Layout
+from veilgrid.mpc.session.threshold import has_honest_majority
 
 FUNCTIONS: Final = (
     "sum",
@@ -64,7 +65,7 @@ DEFAULT_RATIO_TRIM: Final = 0.4
 may hold more than 30 % of the weight."""
 
 _LINEAR_FUNCTIONS: Final = ("sum", "mean", "weighted-mean", "variance")
-_QUANTILE_FUNCTIONS: Final = ("median", "quantile")
+QUANTILE_FUNCTIONS: Final = ("median", "quantile")
 _RATIO_FUNCTIONS: Final = ("sum", "mean", "trimmed-mean")
 _UNIT_WEIGHT_SCALE: Final = 1000
 _HISTOGRAM_BITS: Final = 24
@@ -98,6 +99,24 @@ class Source:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class NoiseSpec:
+    """The differential privacy of a statistic [analytics 7].
+
+    Attributes
+    ----------
+    epsilon, delta
+        The guarantee for all ``releases`` together. None selects delta from the number of sources.
+    mode
+        Who adds the noise; one of :data:`~veilgrid.analytics.dp.mechanisms.MODES`.
+    """
+
+    epsilon: float
+    delta: float | None = None
+    releases: int = 1
+    mode: str = "committee"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class AggregateSpec:
     """The statistic to compute and its parameters.
 
@@ -116,14 +135,15 @@ class AggregateSpec:
     count_min
         Number of valid inputs without which nothing is revealed.
     tracks_reputation
-        Whether each source's deviation class (near, moderately far or far from the median) is
-        revealed to update its reputation.
+        Whether each source's reliability is learnt from its readings [analytics 2].
     tolerance : >= 0
         Deviation, in the unit of the readings, that never lowers a reputation.
     method
         ``exact`` or ``histogram``; None selects it from the number of sources.
     rating
         Rating of the transformer or line, with which the result is compared.
+    noise
+        The differential privacy of the result; None for an exact one.
     """
 
     function: str
@@ -136,6 +156,7 @@ class AggregateSpec:
     tolerance: float = 0.0
     method: Literal["exact", "histogram"] | None = None
     rating: float | None = None
+    noise: NoiseSpec | None = None
 
     def __post_init__(self) -> None:
         """Reject invalid parameters."""
@@ -151,6 +172,15 @@ class AggregateSpec:
             findings.append(Finding("--level", problem))
         if self.trim is not None and not 0 <= self.trim < 0.5:
             findings.append(Finding("--trim", f"found {self.trim}, expected 0 to below 0.5"))
+        if self.noise is not None and self.function == "variance":
+            problem = (
+                "variance with differential privacy is not offered: one device can change it by "
+                "the square of its range, which no useful noise covers"
+            )
+            advice = (
+                "ask for quantile with --level 0.16 and 0.84; their distance measures the spread"
+            )
+            findings.append(Finding("--epsilon", problem, advice))
         if self.count_min < 2:
             problem = f"found {self.count_min}; a result of one input would reveal it"
             findings.append(Finding("--minimum", problem, "use 2 or more"))
@@ -162,6 +192,11 @@ class AggregateSpec:
     def cvar_level(self) -> float:
         """Fraction of the weight that lies outside the CVaR's tail."""
         return 0.95 if self.level is None else self.level
+
+    @property
+    def quantile_level(self) -> float:
+        """Level of the median or quantile."""
+        return 0.5 if self.function == "median" or self.level is None else self.level
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -184,6 +219,8 @@ class RoundPlan:
         The values by which readings are divided if ratios are averaged.
     method
         ``linear``, ``exact`` or ``histogram``.
+    is_weighted
+        Whether the function depends on tiers and reliabilities.
     """
 
     spec: AggregateSpec
@@ -197,6 +234,7 @@ class RoundPlan:
     baselines: npt.NDArray[np.float64] | None
     typical_readings: npt.NDArray[np.float64] | None
     method: str
+    is_weighted: bool
 
     def encode(
         self, values: Sequence[float] | npt.NDArray[np.float64], rows: Integers | None = None
@@ -205,8 +243,14 @@ class RoundPlan:
 
         ``rows`` are the indices of the sources; None means all of them, in order.
         """
-        readings = np.asarray(values, np.float64)
         layout = self.layout if rows is None else self.layout.for_rows(rows)
+        return encode_values(layout, self.to_fixed_point(values, rows), self.edges)
+
+    def to_fixed_point(
+        self, values: Sequence[float] | npt.NDArray[np.float64], rows: Integers | None = None
+    ) -> Integers:
+        """Return readings in fixed-point units; NaN becomes a value outside all bounds."""
+        readings = np.asarray(values, np.float64)
         if self.typical_readings is not None:
             readings = readings / (
                 self.typical_readings if rows is None else self.typical_readings[rows]
@@ -214,7 +258,7 @@ class RoundPlan:
         fixed_point = np.clip(
             np.nan_to_num(readings * self.scale, nan=2.0**52), -(2.0**52), 2.0**52
         )
-        return encode_values(layout, np.rint(fixed_point).astype(np.int64), self.edges)
+        return np.rint(fixed_point).astype(np.int64)
 
     @property
     def histogram_edges(self) -> Integers:
@@ -235,6 +279,9 @@ def plan_round(
     sources: Sequence[Source],
     settings: ReputationSettings,
     reliabilities: Sequence[float] | None = None,
+    *,
+    scale: float | None = None,
+    margin: int = 0,
 ) -> RoundPlan:
     """Choose the encoding, the method and the weights of a round.
 
@@ -243,11 +290,15 @@ def plan_round(
     spec
         The statistic to compute.
     sources
-        The sources, in order. Baselines are used only if every source has one.
+        The sources, in order. Baselines are used only if every source has one and there is no
+        noise.
     settings
         The parameters that turn tiers and reliabilities into weights.
     reliabilities : (source,) or None
         Reliabilities from earlier rounds; None uses each source's own, or 1 if it has none.
+    scale, margin
+        For readings that include noise: the fixed-point units per unit, and by how many of them the
+        noise may exceed the bounds.
 
     Raises
     ------
@@ -258,7 +309,7 @@ def plan_round(
         problem = f"{len(sources)} are usable, at least {spec.count_min} are needed"
         raise InputError([Finding("readings", problem)])
     has_baselines = all(source.baseline is not None for source in sources)
-    is_ratio = has_baselines and spec.function in _RATIO_FUNCTIONS
+    is_ratio = has_baselines and spec.function in _RATIO_FUNCTIONS and spec.noise is None
     baselines, typical_readings = None, None
     if is_ratio:
         baselines = np.array([source.baseline for source in sources], np.float64)
@@ -270,8 +321,11 @@ def plan_round(
     upper = np.array([source.upper for source in sources], np.float64)
     if typical_readings is not None:
         lower, upper = lower / typical_readings, upper / typical_readings
-    scale = _choose_scale(lower, upper, _value_bits(method, len(sources)))
-    low, high = np.rint(lower * scale).astype(np.int64), np.rint(upper * scale).astype(np.int64)
+    if scale is None:
+        is_coarse = method == "histogram" or spec.noise is not None
+        scale = _choose_scale(lower, upper, _value_bits(method, len(sources)), is_coarse)
+    low = np.rint(lower * scale).astype(np.int64) - margin
+    high = np.rint(upper * scale).astype(np.int64) + margin
     needs_bins = method != "linear" or spec.tracks_reputation
     edges = choose_bin_edges(low, high) if needs_bins else None
     layout = number_layout(low, high) if edges is None else histogram_layout(low, high, edges)
@@ -304,12 +358,15 @@ def plan_round(
         baselines,
         typical_readings,
         method,
+        is_weighted,
     )
 
 
 def _choose_method(spec: AggregateSpec, count: int, is_ratio: bool) -> str:
     if spec.function in _LINEAR_FUNCTIONS and not is_ratio:
         return "linear"
+    if spec.noise is not None:
+        return "histogram"
     return spec.method or ("exact" if count <= EXACT_SOURCES_MAX else "histogram")
 
 
@@ -321,14 +378,14 @@ def _value_bits(method: str, count: int) -> int:
 
 
 def _choose_scale(
-    lower: npt.NDArray[np.float64], upper: npt.NDArray[np.float64], bits: int
+    lower: npt.NDArray[np.float64], upper: npt.NDArray[np.float64], bits: int, is_coarse: bool
 ) -> float:
     """Return the largest power of ten, up to a million, at which the bounds fit the bits.
 
-    Only a histogram, whose bins are coarse anyway, may use a scale below one.
+    Only a result that is coarse anyway, through bins or noise, may use a scale below one.
     """
     largest = float(max(np.abs(lower).max(), np.abs(upper).max()))
-    for power in range(6, -13 if bits == _HISTOGRAM_BITS else -1, -1):
+    for power in range(6, -13 if is_coarse else -1, -1):
         if largest * 10.0**power < 2 ** (bits - 1):
             return float(10**power) if power >= 0 else 10.0**power
     problem = f"bounds of up to {largest:g} do not fit {bits} bits"
@@ -388,7 +445,7 @@ def _compute_statistic(
     if plan.method == "histogram":
         histogram = build_histogram(batch, plan.histogram_edges, weights)
         return (yield from histogram_statistic(mpc, histogram, plan, weights))
-    if plan.spec.function in _QUANTILE_FUNCTIONS:
+    if plan.spec.function in QUANTILE_FUNCTIONS:
         return (yield from _exact_quantile_statistic(mpc, batch, plan, weights))
     weight_scale, low, high = _compute_cuts(plan, weights)
     rows = np.flatnonzero(weights > 0)
@@ -403,7 +460,7 @@ def histogram_statistic(
     mpc: Mpc, histogram: Histogram, plan: RoundPlan, weights: Integers
 ) -> MpcCoroutine[SharedStatistic]:
     """Compute the statistic from a histogram; rejected sources have a weight of zero."""
-    if plan.spec.function in _QUANTILE_FUNCTIONS:
+    if plan.spec.function in QUANTILE_FUNCTIONS:
         levels = _quantile_levels(plan.spec, effective_sample_size(weights.tolist()))
         return (
             yield from histogram_quantiles(
@@ -442,6 +499,8 @@ def _linear_statistic(
     if plan.spec.function == "sum":
         return SharedStatistic(value.sum(), 1, 1, 0)
     weight_list = [int(weight) for weight in weights]
+    if not has_honest_majority(mpc.n, mpc.degree):  # The interval would need squares.
+        return SharedStatistic(value.weighted_sum(weight_list), total_weight, 1, 0)
     return (
         yield from exact_mean_between(
             mpc, value, int(plan.lower.min()), weight_list, 0, total_weight
@@ -453,7 +512,7 @@ def _quantile_levels(spec: AggregateSpec, sample_size: float) -> list[float]:
     """Return the quantile's level and the levels of its rank-based confidence bounds."""
     from scipy import special
 
-    level = 0.5 if spec.function == "median" or spec.level is None else spec.level
+    level = spec.quantile_level
     half_width = float(special.ndtri((1 + spec.confidence) / 2))
     half_width *= math.sqrt(level * (1 - level) / max(sample_size, 1))
     one_sided = float(special.ndtri(spec.confidence)) * math.sqrt(
@@ -544,7 +603,7 @@ def decode_estimate(plan: RoundPlan, result: Mapping[str, Any]) -> AggregateEsti
     if spec.function in ("median", "quantile"):
         low, high = sorted(values[1:3])
         return AggregateEstimate(values[0], (low, high), values[3], feasible_range, influence)
-    if plan.method == "linear" and spec.function == "sum":
+    if len(numbers) == 1:  # A sum, or a mean without its variance.
         return AggregateEstimate(values[0], None, values[0], feasible_range, influence)
     deviation = decode_standard_deviation(numbers[1], int(result["spread_divisor"])) / plan.scale
     sample_size = effective_sample_size(weights.tolist())

@@ -13,6 +13,7 @@ from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.local_committee import CommitteeConfig
 from veilgrid.analytics.query import REJECTION_REASONS
 from veilgrid.mpc.session.run_local import SecureResult
+from veilgrid.mpc.session.threshold import cheaters_detected
 
 
 def build_report(
@@ -38,6 +39,7 @@ def build_report(
         "privacy": privacy,
         "parties": config.parties,
         "degree": config.degree,
+        "cheaters_detected": cheaters_detected(config.parties, config.degree),
         **{key: cost[key] for key in ("seconds", "bytes", "mode", "excluded")},
     }
 

@@ -1,44 +1,38 @@
-"""Run one aggregation round on a local committee and update the reputations [analytics 3].
+"""Run an aggregate of a table on local committees, and update the history [analytics 3].
 
-The JSON key ``conduct`` lists the sources that were not near the median. A *gateway* submits the
-inputs of many sources in one message.
+The JSON key ``conduct`` lists the sources that were not near the median.
 """
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.analytics.aggregate.program import (
-    AggregateQuery,
-    AggregateRound,
-)
-from veilgrid.analytics.aggregate.query import (
-    AggregateEstimate,
-    AggregateSpec,
-    RoundPlan,
-    decode_estimate,
-)
+from veilgrid.analytics.aggregate.program import AggregateRound
+from veilgrid.analytics.aggregate.query import AggregateEstimate, AggregateSpec, RoundPlan
 from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.aggregate.report import build_report, describe_cost, list_rejected
-from veilgrid.analytics.aggregate.run_hierarchy import HierarchyRun, RegionMode, run_hierarchy
-from veilgrid.analytics.local_committee import CommitteeConfig, Gateways, run_round
-from veilgrid.analytics.query import RoundContext
+from veilgrid.analytics.aggregate.run_hierarchy import RegionMode, find_regions, run_hierarchy
+from veilgrid.analytics.aggregate.table_inputs import TableInputs
+from veilgrid.analytics.local_committee import CommitteeConfig
+from veilgrid.analytics.reputation.fences import (
+    from_reputation,
+    to_reputation,
+    update_reliabilities,
+)
 from veilgrid.analytics.reputation.store import RoundHistory
 from veilgrid.analytics.reputation.update import (
     Reputations,
     decode_behaviours,
-    encode_reputations,
     update_reputations,
 )
-from veilgrid.analytics.reputation.weights import Behaviour, ReputationSettings
+from veilgrid.analytics.reputation.weights import Behaviour, Reputation, ReputationSettings
 from veilgrid.errors import VeilgridError
-from veilgrid.grid.network import Floats
+from veilgrid.mpc import CleartextEngine
+from veilgrid.mpc.field.fields import decode
 from veilgrid.mpc.inputs.batch import ProgressCallback, no_progress
 from veilgrid.mpc.inputs.layout import Integers
-from veilgrid.mpc.session.run_local import SecureResult
 
 _JSON_NAMES: Final = {
     Behaviour.MODERATE_DEVIATION: "off",
@@ -57,133 +51,141 @@ class AggregateRun:
     plan: RoundPlan
 
 
-def aggregate_readings(
-    readings: Readings,
-    spec: AggregateSpec,
-    config: CommitteeConfig,
-    reputation_settings: ReputationSettings | None = None,
-    history: RoundHistory | None = None,
-    progress: ProgressCallback = no_progress,
-) -> AggregateRun:
-    """Compute an aggregate in one committee, and record the round in ``history`` if it is given.
+class TableAggregate:
+    """An aggregate of a table that is ready to run.
 
-    Raises
-    ------
-    RunAborted
-        The parties ended without a result.
-    """
-    reputation_settings = reputation_settings or ReputationSettings()
-    reputations = history.reputations() if history else {}
-    spec = replace(spec, tracks_reputation=history is not None)
-    query = AggregateQuery(spec, readings.sources, reputation_settings)
-    round_ = query.next_round(RoundContext(state={"standings": encode_reputations(reputations)}))
-    plan = round_.plan()
-    round_number = history.reserve(spec.function) if history else None
-    try:
-        run = _run_parties(round_, readings, config, progress)
-    except VeilgridError:
-        if history and round_number:
-            history.fail(round_number)
-        raise
-    estimate = decode_estimate(plan, run.result)
-    report = _build_run_report(plan, estimate, readings, config, run.result, run)
-    if history and round_number:
-        behaviours = decode_behaviours(plan.names, run.result)
-        reputations = update_reputations(reputations, behaviours, reputation_settings)
-        weight_shares = dict(
-            zip(plan.names, (plan.weights / plan.weights.sum()).tolist(), strict=True)
-        )
-        report |= {"round": round_number, "conduct": _list_deviations(behaviours, reputations)}
-        history.complete(round_number, report, behaviours, weight_shares, reputations)
-    return AggregateRun(report, estimate, plan)
-
-
-def _run_parties(
-    round_: AggregateRound,
-    readings: Readings,
-    config: CommitteeConfig,
-    progress: ProgressCallback,
-) -> SecureResult:
-    """Share the readings through gateways and run the parties."""
-    missing_rows = tuple(row for row, value in enumerate(readings.values) if value is None)
-    values = np.array([0.0 if value is None else value for value in readings.values], np.float64)
-    plan = round_.plan()
-    gateways = Gateways(plan.names, missing_rows)
-    inputs = {
-        name: partial(_encode_rows, plan, values, rows)
-        for name, rows in gateways.rows(plan.layout).items()
-    }
-    return run_round(
-        round_,
-        config.create(b"aggregate"),
-        inputs,
-        gateways=gateways,
-        processes=config.processes,
-        progress=progress,
-    )
-
-
-def _encode_rows(plan: RoundPlan, values: Floats, rows: Integers) -> Integers:
-    """Return the concatenated inputs that a gateway sends for some sources."""
-    return plan.encode(values[rows], rows).reshape(-1)
-
-
-def aggregate_by_region(
-    readings: Readings,
-    spec: AggregateSpec,
-    config: CommitteeConfig,
-    mode: RegionMode,
-    reputation_settings: ReputationSettings | None = None,
-) -> tuple[AggregateRun, HierarchyRun]:
-    """Aggregate each region first and then across regions; also return the cost of each stage.
+    Parameters
+    ----------
+    readings, spec, config, reputation_settings
+        The table, the statistic, the committee and the parameters of the weights.
+    history
+        The file of reputations, in which the round is recorded.
+    regions
+        Who aggregates each region first; None for one committee.
 
     Raises
     ------
     InputError
-        The readings have no regions, or the function would reveal too much in this mode.
-    RunAborted
-        A committee ended without a result.
+        The committee cannot compute the statistic of these sources.
     """
-    regional = run_hierarchy(
-        readings, spec, mode, config, reputation_settings or ReputationSettings()
-    )
-    estimate = decode_estimate(regional.plan, regional.result)
-    report = _build_run_report(
-        regional.plan, estimate, readings, config, regional.result, regional.main_round
-    )
-    report |= {
-        "regions": regional.to_fields(),
-        "seconds": regional.seconds,
-        "bytes": regional.byte_count,
-    }
-    return AggregateRun(report, estimate, regional.plan), regional
 
+    def __init__(
+        self,
+        readings: Readings,
+        spec: AggregateSpec,
+        config: CommitteeConfig,
+        reputation_settings: ReputationSettings | None = None,
+        history: RoundHistory | None = None,
+        regions: RegionMode | None = None,
+    ) -> None:
+        self.readings, self.config = readings, config
+        self._history, self._mode = history, regions
+        self._regions = () if regions is None else find_regions(readings)
+        self._reputations = history.reputations() if history else {}
+        round_ = AggregateRound(
+            spec=replace(spec, tracks_reputation=history is not None),
+            sources=readings.sources,
+            reputation_settings=reputation_settings or ReputationSettings(),
+            parties=config.parties,
+            degree=config.degree,
+            is_regional=regions is not None,
+        )
+        names = [source.name for source in readings.sources]
+        secret = None
+        if round_.uses_fences:
+            round_ = replace(round_, submits_reliabilities=True)
+            secret = np.array([from_reputation(self._reputations.get(name)) for name in names])
+        elif history is not None:
+            round_ = round_.with_reputations(self._reputations)
+        values = np.array([np.nan if value is None else value for value in readings.values])
+        randomness = config.create(b"local noise", len(self._regions) + 1).randomness
+        self.inputs = TableInputs(round_, round_.add_local_noise(values, randomness), secret)
 
-def _build_run_report(
-    plan: RoundPlan,
-    estimate: AggregateEstimate,
-    readings: Readings,
-    config: CommitteeConfig,
-    result: Mapping[str, Any],
-    run: SecureResult,
-) -> dict[str, Any]:
-    return build_report(
-        plan.spec,
-        estimate,
-        config,
-        method=_describe_method(plan),
-        accepted=len(result["counted"]),
-        rejected=list_rejected(readings, result["flags"]),
-        cost=describe_cost(run),
-    )
+    def run(self, progress: ProgressCallback = no_progress) -> AggregateRun:
+        """Compute the statistic, and record the round if there is a history.
 
+        Raises
+        ------
+        RunAborted
+            The parties ended without a result.
+        """
+        history, round_ = self._history, self.inputs.round_
+        number = history.reserve(round_.spec.function) if history else 0
+        try:
+            output, cost = self._run_committees(progress)
+        except VeilgridError:
+            if history:
+                history.fail(number)
+            raise
+        estimate, privacy = round_.decode(output)
+        report = build_report(
+            round_.spec,
+            estimate,
+            self.config,
+            method=round_.describe_method(),
+            accepted=len(output["counted"]),
+            rejected=list_rejected(self.readings, output["flags"]),
+            cost=cost,
+            privacy=privacy,
+        )
+        if "regions" in cost:
+            report["regions"] = cost["regions"]
+        if history:
+            self._record(history, number, output, report)
+        return AggregateRun(report, estimate, round_.plan())
 
-def _describe_method(plan: RoundPlan) -> str:
-    if plan.method == "linear":
-        return "linear"
-    text = f"{plan.method}, ratios to baselines" if plan.baselines is not None else plan.method
-    is_trimmed = plan.baselines is not None or plan.spec.function == "trimmed-mean"
-    return f"{text}, {plan.trim:.0%} trimmed at each end" if is_trimmed else text
+    def _run_committees(self, progress: ProgressCallback) -> tuple[dict[str, Any], dict[str, Any]]:
+        """Return the output of the committee that releases the result, and the cost of all."""
+        inputs, config = self.inputs, self.config
+        if self._mode is not None:
+            regional = run_hierarchy(inputs, self._regions, self._mode, config)
+            return regional.result, describe_cost(regional.main_round) | {
+                "regions": regional.to_fields(),
+                "seconds": regional.seconds,
+                "bytes": regional.byte_count,
+            }
+        rows = np.arange(len(inputs.round_.clients))
+        committee = config.create(b"aggregate")
+        run = inputs.run(
+            inputs.round_, rows, committee, processes=config.processes, progress=progress
+        )
+        return run.result, describe_cost(run)
+
+    def _record(
+        self, history: RoundHistory, number: int, output: Mapping[str, Any], report: dict[str, Any]
+    ) -> None:
+        """Store the round and the new reputations, and add those that are public to the report."""
+        round_ = self.inputs.round_
+        plan = round_.plan()
+        weights = plan.weights
+        if self.inputs.reliabilities is None:
+            behaviours = decode_behaviours(plan.names, output)
+            updated = update_reputations(self._reputations, behaviours, round_.reputation_settings)
+        else:
+            behaviours, updated = self._score_against_fences(self.inputs.reliabilities, output)
+            weights = weights * self.inputs.reliabilities if plan.is_weighted else weights
+        report["round"] = number
+        report["conduct"] = [] if round_.adds_noise else _list_deviations(behaviours, updated)
+        weight_shares = dict(zip(plan.names, (weights / weights.sum()).tolist(), strict=True))
+        history.complete(number, report, behaviours, weight_shares, updated)
+
+    def _score_against_fences(
+        self, reliabilities: Integers, output: Mapping[str, Any]
+    ) -> tuple[dict[str, Behaviour], dict[str, Reputation]]:
+        """Apply the parties' rule in cleartext, since the owner of a table knows its readings."""
+        plan, mpc, fences = self.inputs.round_.plan(), CleartextEngine(), output["fences"]
+        values = plan.to_fixed_point(self.inputs.values)
+        is_far = (values < fences[0]) | (values > fences[1])
+        classes = np.where(is_far, Behaviour.LARGE_DEVIATION, Behaviour.NEAR_MEDIAN).tolist()
+        behaviours = decode_behaviours(plan.names, {**output, "conduct": classes})
+        values[[name in output["flags"] for name in plan.names]] = fences[1] + 1
+        result: Any = mpc.run(
+            update_reliabilities(mpc, mpc.constant(reliabilities), mpc.constant(values), fences)
+        )
+        return behaviours, {
+            name: to_reputation(reliability, self._reputations.get(name))
+            for name, reliability in zip(plan.names, decode(result.data), strict=True)
+        }
 
 
 def _list_deviations(

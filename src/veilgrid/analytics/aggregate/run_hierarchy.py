@@ -7,60 +7,54 @@ which values.
 
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, Final, Literal
 
 import msgspec
 import numpy as np
 
+from veilgrid.analytics.aggregate.gateway_round import GatewayRound
 from veilgrid.analytics.aggregate.hierarchy import (
-    LINEAR_FUNCTIONS,
-    CrossRegionalRound,
+    MainRound,
+    Region,
     RegionRound,
-    encode_region_inputs,
-    summarise_histogram,
-    summarise_sums,
-    uses_sums,
-    weighted_sums,
+    group_regions,
+    party_noise_mask,
 )
-from veilgrid.analytics.aggregate.program import AggregateRound
-from veilgrid.analytics.aggregate.query import AggregateSpec, RoundPlan
 from veilgrid.analytics.aggregate.readings import Readings
+from veilgrid.analytics.aggregate.table_inputs import TableInputs
+from veilgrid.analytics.dp.noise_inputs import sample_noise_parts
 from veilgrid.analytics.local_committee import CommitteeConfig, run_round
-from veilgrid.analytics.reputation.weights import ReputationSettings
-from veilgrid.errors import Finding, InputError
+from veilgrid.errors import Finding, InputError, RunAborted
+from veilgrid.machine import NodeId
+from veilgrid.mpc import CleartextEngine
+from veilgrid.mpc.field.fields import decode
+from veilgrid.mpc.inputs.batch import cleartext_batch
 from veilgrid.mpc.inputs.layout import Integers
-from veilgrid.mpc.session.run_local import Committee, SecureResult
+from veilgrid.mpc.session.run_local import Committee, Input, SecureResult
 
 RegionMode = Literal["clear", "committee"]
 _SIGNATURE_BYTES: Final = 64
 _DISCLOSURE: Final = {
     "clear": "each gateway sees its sources' readings; the main committee sees the result",
-    "committee": "each regional committee sees its sums; the main committee sees the result",
+    "committee": "no regional committee sees its sums; the main committee sees the result",
 }
 
 
 @dataclass(frozen=True, slots=True)
-class RegionSums:
-    """A region's contribution and its cost, known only to its gateway or its committee.
+class RegionRun:
+    """The public outcome of one region's stage.
 
     Attributes
     ----------
-    rows
-        Indices of the accepted sources.
     rejections
         The reason for each rejected source.
-    weighted_sum, sum_of_squares
-        Weighted sums of the readings and of their squares, in fixed-point units.
     byte_count
         Bytes exchanged with the region's sources and within its committee.
     """
 
-    region: str
-    rows: tuple[int, ...]
+    region: Region
     rejections: dict[str, str]
-    weighted_sum: int
-    sum_of_squares: int
     seconds: float
     byte_count: int
 
@@ -71,20 +65,17 @@ class HierarchyRun:
 
     Attributes
     ----------
-    plan
-        The encoding and weights of the equivalent round without regions.
     result
         The revealed values, in the form of a flat round's. Its key ``flags`` holds the reason for
         each rejected source.
     regions
-        The contribution of each region.
+        The stage of each region.
     main_round
         The cross-regional round.
     """
 
-    plan: RoundPlan
     result: dict[str, Any]
-    regions: tuple[RegionSums, ...]
+    regions: tuple[RegionRun, ...]
     main_round: SecureResult
     mode: RegionMode
 
@@ -109,8 +100,8 @@ class HierarchyRun:
             "cross_bytes": self.main_round.bytes_sent,
             "each": [
                 {
-                    "region": region.region,
-                    "accepted": len(region.rows),
+                    "region": region.region.name,
+                    "accepted": len(region.region.rows) - len(region.rejections),
                     "seconds": region.seconds,
                     "bytes": region.byte_count,
                 }
@@ -119,178 +110,126 @@ class HierarchyRun:
         }
 
 
-def run_hierarchy(
-    readings: Readings,
-    spec: AggregateSpec,
-    mode: RegionMode,
-    config: CommitteeConfig,
-    reputation_settings: ReputationSettings,
-) -> HierarchyRun:
-    """Aggregate each region and then combine the regions.
-
-    With ``clear``, each region's gateway sees its sources' readings, drops those outside their
-    bounds, and sums or bins the rest. With ``committee``, a regional committee sums on shares and
-    sees only the region's sums. In both modes the main committee receives one range-checked input
-    per region.
+def find_regions(readings: Readings) -> tuple[Region, ...]:
+    """Return the regions of a table.
 
     Raises
     ------
     InputError
-        The readings have no regions, or the function would reveal too much in this mode.
-    RunAborted
-        A committee ended without a result.
+        It has fewer than two.
     """
-    names = sorted(set(readings.regions))
-    effective_spec = spec
-    if spec.function not in LINEAR_FUNCTIONS or any(entry.baseline for entry in readings.sources):
-        effective_spec = replace(spec, method="histogram")
-    round_ = AggregateRound(
-        spec=effective_spec, sources=readings.sources, reputation_settings=reputation_settings
-    )
-    plan = round_.plan()
-    _check_regions(readings, names, plan, mode)
-    fixed_point_values = _to_fixed_point(plan, readings)
-    region_sums = []
-    for index, name in enumerate(names):
-        rows = [row for row, region in enumerate(readings.regions) if region == name]
-        if mode == "clear":
-            region_sums.append(_sum_in_gateway(name, rows, plan, readings, fixed_point_values))
-        else:
-            committee = config.create(b"region", index + 1)
-            region_sums.append(_sum_in_committee(name, rows, round_, readings, committee, config))
-    active = [entry for entry in region_sums if entry.rows]
-    parameters = CrossRegionalRound(
-        round_=round_,
-        regions=tuple(entry.region for entry in active),
-        members=tuple(entry.rows for entry in active),
-    )
-    main_round = _run_main_committee(parameters, active, fixed_point_values, config)
-    result = dict(main_round.result)
-    dropped_sources = {
-        plan.names[row]: "region"
-        for entry in active
-        for row in entry.rows
-        if entry.region in main_round.result["flags"]
-    }
-    result["flags"] = {
-        name: reason for entry in region_sums for name, reason in entry.rejections.items()
-    } | dropped_sources
-    return HierarchyRun(plan, result, tuple(region_sums), main_round, mode)
-
-
-def _check_regions(
-    readings: Readings, names: Sequence[str], plan: RoundPlan, mode: RegionMode
-) -> None:
-    findings = []
     if len(readings.regions) != len(readings.sources):
         problem = "needs the column region, which names each source's feeder or gateway"
-        findings.append(Finding("--regions", problem, "add it to the file"))
-    elif len(names) < 2:
-        findings.append(Finding("--regions", f"found {len(names)} region, at least two are needed"))
-    if mode == "committee" and not uses_sums(plan):
-        problem = (
-            f"{plan.spec.function} of these readings needs each region's histogram, which the "
-            "region's committee would have to reveal"
-        )
-        advice = "use --regions clear, or leave --regions out"
-        findings.append(Finding("--regions committee", problem, advice))
-    if mode == "committee":
-        sources_min = max(plan.spec.count_min, 2)
-        findings += [
-            Finding(
-                f"region {name}",
-                f"has {readings.regions.count(name)} source, so its committee would see readings",
-                f"put at least {sources_min} sources in a region",
-            )
-            for name in names
-            if readings.regions.count(name) < sources_min
-        ]
-    if findings:
-        raise InputError(findings)
-
-
-def _to_fixed_point(plan: RoundPlan, readings: Readings) -> Integers:
-    """Return the readings in fixed point; a missing one becomes a value outside all bounds."""
-    values = np.array([np.nan if value is None else value for value in readings.values], np.float64)
-    if plan.typical_readings is not None:
-        values = values / plan.typical_readings
-    fixed_point_values = np.clip(
-        np.nan_to_num(values * plan.scale, nan=2.0**52), -(2.0**52), 2.0**52
-    )
-    return np.rint(fixed_point_values).astype(np.int64)
-
-
-def _sum_in_gateway(
-    name: str,
-    rows: Sequence[int],
-    plan: RoundPlan,
-    readings: Readings,
-    fixed_point_values: Integers,
-) -> RegionSums:
-    """Check and sum a region's readings in cleartext, as its gateway does."""
-    started = time.perf_counter()
-    rejections, accepted, byte_count = {}, [], 0
-    for row in rows:
-        value = readings.values[row]
-        if value is None:
-            rejections[plan.names[row]] = "missing"
-            continue
-        byte_count += len(msgspec.msgpack.encode((plan.names[row], value))) + _SIGNATURE_BYTES
-        if plan.lower[row] <= fixed_point_values[row] <= plan.upper[row]:
-            accepted.append(row)
-        else:
-            rejections[plan.names[row]] = "outside"
-    weighted_sum, sum_of_squares = weighted_sums(plan, accepted, fixed_point_values)
-    seconds = time.perf_counter() - started
-    return RegionSums(
-        name, tuple(accepted), rejections, weighted_sum, sum_of_squares, seconds, byte_count
-    )
-
-
-def _sum_in_committee(
-    name: str,
-    rows: Sequence[int],
-    round_: AggregateRound,
-    readings: Readings,
-    committee: Committee,
-    config: CommitteeConfig,
-) -> RegionSums:
-    parameters = RegionRound(round_=round_, rows=tuple(rows))
-    plan, layout = round_.plan(), parameters.layout
-    encoded = layout.encode({"value": _to_fixed_point(plan, readings)[list(rows)]})
-    inputs = {
-        plan.names[row]: None if readings.values[row] is None else vector.tolist()
-        for row, vector in zip(rows, encoded, strict=True)
-    }
-    run = run_round(parameters, committee, inputs, processes=config.processes)
-    numbers = [int(text) for text in run.result["numbers"]]
-    accepted = tuple(rows[position] for position in run.result["counted"])
-    rejections = dict(run.result["flags"])
-    return RegionSums(
-        name, accepted, rejections, numbers[0], sum(numbers[1:]), run.seconds, run.bytes_sent
-    )
-
-
-def _run_main_committee(
-    parameters: CrossRegionalRound,
-    region_sums: Sequence[RegionSums],
-    fixed_point_values: Integers,
-    config: CommitteeConfig,
-) -> SecureResult:
-    """Run the main committee, whose clients are the regions."""
-    if len(region_sums) < 2:
-        problem = f"{len(region_sums)} region has a reading within bounds, at least two are needed"
+        raise InputError([Finding("--regions", problem, "add it to the file")])
+    regions = group_regions(readings.regions)
+    if len(regions) < 2:
+        problem = f"found {len(regions)} region, at least two are needed"
         raise InputError([Finding("--regions", problem)])
-    if uses_sums(parameters.plan()):
-        summaries = [
-            summarise_sums(parameters, region.weighted_sum, region.sum_of_squares)
-            for region in region_sums
-        ]
+    return regions
+
+
+def run_hierarchy(
+    table: TableInputs, regions: tuple[Region, ...], mode: RegionMode, config: CommitteeConfig
+) -> HierarchyRun:
+    """Summarise each region, in its gateway or its own committee, and then combine the regions.
+
+    Raises
+    ------
+    RunAborted
+        The main committee ended without a result.
+    """
+    committee = config.create(b"regions", 0)
+    round_: MainRound | GatewayRound
+    if mode == "clear":
+        round_, inputs, runs = _run_gateways(table, regions, committee)
     else:
-        summaries = [
-            summarise_histogram(parameters, region.rows, fixed_point_values)
-            for region in region_sums
-        ]
-    encoded = encode_region_inputs(parameters, summaries)
-    inputs = {name: row.tolist() for name, row in zip(parameters.regions, encoded, strict=True)}
-    return run_round(parameters, config.create(b"regions", 0), inputs, processes=config.processes)
+        round_, inputs, runs = _run_committees(table, regions, committee, config)
+    main_round = run_round(round_, committee, inputs, processes=config.processes)
+    result = dict(main_round.result)
+    result["flags"] = result["flags"] | {
+        name: reason for run in runs for name, reason in run.rejections.items()
+    }
+    return HierarchyRun(result, tuple(runs), main_round, mode)
+
+
+def _sample_party_noise(
+    table: TableInputs, clients: Sequence[str], committee: Committee
+) -> dict[str, Integers]:
+    adds_noise, noise = party_noise_mask(table.round_, len(clients)), table.round_.noise
+    if noise is None or not adds_noise.any():
+        return {}
+    return sample_noise_parts(noise, adds_noise, committee.randomness)
+
+
+def _run_gateways(
+    table: TableInputs, regions: tuple[Region, ...], committee: Committee
+) -> tuple[GatewayRound, dict[str, Input | None], list[RegionRun]]:
+    """Check and summarise each region's readings in cleartext, as its gateway does."""
+    round_, mpc = table.round_, CleartextEngine()
+    names = round_.plan().names
+    runs, summaries, weights = [], [], np.zeros(len(names), np.int64)
+    for region in regions:
+        started, rows = time.perf_counter(), np.array(region.rows)
+        inputs = table.encode(rows, committee.randomness)
+        is_missing = np.isnan(table.values[rows])
+        inputs[is_missing, 0] = 2  # This is no bit, so the input does not count.
+        batch = cleartext_batch(mpc, round_.layout.for_rows(rows), inputs)
+        output: Any = mpc.run(round_.summarise(mpc, batch, rows, None))
+        summary, region_weights = output
+        summaries.append({name: decode(vector.data) for name, vector in summary.items()})
+        weights += region_weights
+        rejections = {
+            names[rows[position]]: "missing" if is_missing[position] else "outside"
+            for position in np.flatnonzero(~batch.is_counted)
+        }
+        byte_count = sum(
+            len(msgspec.msgpack.encode((names[row], float(table.values[row])))) + _SIGNATURE_BYTES
+            for row in rows[~is_missing]
+        )
+        runs.append(RegionRun(region, rejections, time.perf_counter() - started, byte_count))
+    main = GatewayRound(round_=round_, regions=regions, weights=tuple(weights.tolist()))
+    encoded = main.encode(summaries, **_sample_party_noise(table, main.clients, committee))
+    return main, dict(zip(main.clients, encoded, strict=True)), runs
+
+
+def _run_committees(
+    table: TableInputs, regions: tuple[Region, ...], committee: Committee, config: CommitteeConfig
+) -> tuple[MainRound, dict[str, Input | None], list[RegionRun]]:
+    """Run each region's committee, and collect what its parties forward."""
+    main = MainRound(round_=table.round_, regions=regions)
+    names = table.round_.plan().names
+    forwarded: dict[str, list[int]] = {}
+    runs = []
+    for index, region in enumerate(regions, 1):
+        rows = np.array(region.rows)
+        round_ = RegionRound(round_=table.round_, region=region)
+        own = config.create(b"region", index)
+        try:
+            run = table.run(round_, rows, own, processes=config.processes)
+        except RunAborted:  # No reading is valid, or the committee has failed.
+            runs.append(RegionRun(region, {names[row]: "region" for row in region.rows}, 0.0, 0))
+            continue
+        report = run.rounds[-1]
+        members = [own.names.index(NodeId(name)) + 1 for name in report.members]
+        for member, output in zip(members, run.party_results, strict=False):
+            vector = main.encode(output, report.number, members, report.degree)
+            forwarded[region.client(member)] = vector
+        runs.append(RegionRun(region, run.result["flags"], run.seconds, run.bytes_sent))
+    return main, _add_party_noise(table, main, forwarded, committee), runs
+
+
+def _add_party_noise(
+    table: TableInputs, main: MainRound, forwarded: dict[str, list[int]], committee: Committee
+) -> dict[str, Input | None]:
+    """Return the main committee's inputs, with noise shares in front if its parties add them."""
+    inputs: dict[str, Input | None] = {name: forwarded.get(name) for name in main.clients}
+    noise = _sample_party_noise(table, main.clients, committee)
+    if not noise:
+        return inputs
+    layout, adds_noise = main.layout, party_noise_mask(table.round_, len(main.clients))
+    for name, row, is_party in zip(main.clients, layout.encode(noise), adds_noise, strict=True):
+        if is_party:
+            inputs[name] = row
+        elif name in forwarded:
+            inputs[name] = [*row[: layout.start("header")].tolist(), *forwarded[name]]
+    return inputs

@@ -5,11 +5,11 @@ Errors name an argument as its command-line option: ``--daily-epsilon`` is ``dai
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from datetime import date
 from numbers import Integral, Real
 from pathlib import Path
-from typing import Final, Literal
+from typing import Literal
 
 from veilgrid.analytics.aggregate.confidence import Side
 from veilgrid.analytics.aggregate.query import AggregateSpec
@@ -21,8 +21,6 @@ from veilgrid.analytics.local_committee import CommitteeConfig
 from veilgrid.analytics.reputation.weights import ReputationSettings
 from veilgrid.errors import Finding, InputError
 from veilgrid.mpc.session import threshold
-
-_LINEAR_FUNCTIONS: Final = ("sum", "mean", "weighted-mean")
 
 
 def check_choice(option: str, value: object, choices: Sequence[str | None]) -> list[Finding]:
@@ -127,15 +125,15 @@ class AggregateOptions:
             feed = self._validate_feed(privacy)
         if errors:
             raise InputError(errors)
+        if privacy is not None and feed is None:
+            spec = replace(spec, noise=privacy.noise)
         return AggregateRequest(spec, config, reputation_settings, privacy, feed)
 
     def _validate_committee(self) -> CommitteeConfig:
-        kind = "sum" if self.function in _LINEAR_FUNCTIONS else "median"
-        degree = (
-            threshold.default_degree(self.parties, kind) if self.degree is None else self.degree
-        )
-        required_kind = kind if self.history is None else "median"  # Reputations need the median.
-        threshold.check(self.parties, degree, required_kind, where=lambda name: f"--{name}")
+        degree = threshold.product_degree(self.parties) if self.degree is None else self.degree
+        threshold.check(self.parties, degree)
+        if self.feed is not None:
+            threshold.require_honest_majority(self.parties, degree, "a running total")
         return CommitteeConfig(
             parties=self.parties, degree=degree, seed=self.seed, processes=self.processes
         )
@@ -153,12 +151,6 @@ class AggregateOptions:
             errors.append(Finding("--measured", "is only used with a rating", "add --rating"))
         if not self.tolerance >= 0:
             errors.append(Finding("--tolerance", f"found {self.tolerance:g}, expected 0 or more"))
-        for name in ("history", "epsilon"):
-            if self.regions is not None and getattr(self, name) is not None:
-                problem = (
-                    f"cannot be combined with --{name}, which needs all sources in one committee"
-                )
-                errors.append(Finding("--regions", problem, "omit one of them"))
         if self.rating is not None and self.function == "variance":
             errors.append(Finding("--rating", "a variance cannot be compared with a rating"))
         return errors
@@ -184,9 +176,6 @@ class AggregateOptions:
         errors = check_choice("--noise", mode, MODES) + self._require(
             "budget", ("day", "daily_epsilon")
         )
-        if self.history is not None:
-            problem = "reveals each source's deviation from the median, which noise does not cover"
-            errors.append(Finding("--history", problem, "omit it with --epsilon"))
         releases = 1 if self.releases is None else self.releases
         with collect_errors(errors):
             Guarantee(
@@ -221,6 +210,7 @@ class AggregateOptions:
             ("releases", 1),
             ("regions", None),
             ("rating", None),
+            ("history", None),
         ):
             if getattr(self, name) not in (None, default):
                 errors.append(Finding(f"--{name}", "cannot be combined with --feed", "omit it"))

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Literal
 
 from veilgrid.analytics.aggregate.rating_check import check_rating
-from veilgrid.analytics.aggregate.run import aggregate_by_region, aggregate_readings
+from veilgrid.analytics.aggregate.run import TableAggregate
 from veilgrid.analytics.api._options import AggregateOptions
 from veilgrid.analytics.api.observer import Observer
 from veilgrid.analytics.api.results import AggregatePlotData, AggregateResult
@@ -21,6 +21,7 @@ from veilgrid.analytics.dp.run_continual import publish_feed
 from veilgrid.analytics.inputs.readings import read_readings
 from veilgrid.analytics.inputs.table import INPUTS_MAX, TableLike, open_table
 from veilgrid.analytics.reputation.store import RoundHistory
+from veilgrid.mpc.session.threshold import cheaters_detected
 
 
 def aggregate(
@@ -77,6 +78,7 @@ def aggregate(
         How order statistics are computed; by default exactly for up to 256 sources.
     parties, degree, processes
         Size of the committee, number of parties that may collude, and whether each is a process.
+        Sums and means allow a degree of up to ``parties - 2``, other functions less than half.
     minimum
         Number of valid readings without which nothing is revealed.
     rating, measured
@@ -148,25 +150,20 @@ def aggregate(
         report = publish_feed(table, spec, request.feed, config, observer.privacy_notice)
         return AggregateResult.from_report(report | input_fields)
     plot_data = None  # The report page of a noisy result must not show the readings.
-    if request.privacy is not None:
-        report, estimate = private_aggregate(
-            table, spec, request.privacy, config, reputation_settings, observer.privacy_notice
-        )
-    else:
-        with RoundHistory(options.history) if options.history else nullcontext() as store:
-            if regions is None:
-                run = aggregate_readings(
-                    table, spec, config, reputation_settings, store, observer.progress
-                )
-            else:
-                run, _ = aggregate_by_region(table, spec, config, regions, reputation_settings)
-            weight_shares = (
-                [(past.number, past.weight_shares) for past in store.rounds() if past.weight_shares]
-                if store
-                else []
-            )
-        report, estimate = run.report, run.estimate
-        plot_data = AggregatePlotData(run.plan, table.values, weight_shares)
+    with RoundHistory(options.history) if options.history else nullcontext() as store:
+        query = TableAggregate(table, spec, config, reputation_settings, store, regions)
+        calibrated = query.inputs.round_.noise
+        if request.privacy is not None and calibrated is not None:
+            notify = observer.privacy_notice
+            report, estimate = private_aggregate(query, calibrated, request.privacy, notify)
+        else:
+            run = query.run(observer.progress)
+            report, estimate = run.report, run.estimate
+            rounds = store.rounds() if store else []
+            shares = [(past.number, past.weight_shares) for past in rounds if past.weight_shares]
+            plot_data = AggregatePlotData(run.plan, table.values, shares)
+    # A stored answer of an earlier release lacks this key.
+    report["cheaters_detected"] = cheaters_detected(report["parties"], report["degree"])
     if options.rating is not None:
         report |= check_rating(estimate, options.rating, options.measured)
     return AggregateResult.from_report(report | input_fields, plot_data=plot_data)

@@ -118,10 +118,15 @@ class PrivacyReport:
     Attributes
     ----------
     predicted_error
-        The noise relative to the result for readings in the middle of their bounds. For a
-        histogram, it is the rank error as a fraction of the sources.
+        The noise relative to the result for readings in the middle of their bounds. For the
+        other functions, it is the rank error as a fraction of the weight.
     releases
         The number of results that share the guarantee.
+    charge
+        The input of a privacy accountant: one result adds noise of size ``sigma`` to ``draws``
+        integers, each of which one source changes by at most ``sensitivity``. None for a feed.
+    weights
+        ``secret`` if the reliabilities are covered by the guarantee, otherwise ``public``.
     """
 
     epsilon: float
@@ -136,6 +141,8 @@ class PrivacyReport:
     warnings: tuple[str, ...]
     budget: BudgetState | None
     silent_parties: tuple[str, ...] = ()
+    charge: dict[str, float] | None = None
+    weights: str = "public"
 
 
 @dataclass(frozen=True, slots=True)
@@ -227,6 +234,9 @@ class AggregateResult(QueryResult):
         Largest fraction of the range by which a single source can move the value.
     parties, degree
         The number of MPC parties, and how many of them may collude.
+    cheaters_detected
+        How many parties may deviate together without changing the value unnoticed. It is less than
+        ``degree`` if that is half of the parties or more.
     mode
         Whether the parties ran in one process or as separate processes.
     excluded
@@ -254,6 +264,7 @@ class AggregateResult(QueryResult):
     influence: float
     parties: int
     degree: int
+    cheaters_detected: int = 0
     mode: str
     excluded: tuple[str, ...]
     privacy: PrivacyReport | None

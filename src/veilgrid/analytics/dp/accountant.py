@@ -207,7 +207,7 @@ class Charge(msgspec.Struct, frozen=True, tag=True):
     sensitivity : > 0
         The largest change by one device, in the unit of ``sigma``.
     count
-        The number of values that a device affects; two for a histogram.
+        The number of values that a device affects.
     slack
         An addition to delta for the sampler's error and truncated tails.
     """

@@ -67,7 +67,7 @@ class FeedPlan:
         First column of the integer Toeplitz matrix that is applied to the intervals' totals.
     factor, shift
         The rounding before noise is added; see
-        :class:`~veilgrid.analytics.dp.mechanisms.ReleasePlan`.
+        :func:`~veilgrid.mpc.noise.coarsen`.
     sigma : coarse units
         The parameter of each discrete Gaussian.
     error : fixed-point units

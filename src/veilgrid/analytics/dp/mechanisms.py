@@ -11,6 +11,7 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from fractions import Fraction
+from functools import cache
 from typing import Final
 
 import msgspec
@@ -32,40 +33,12 @@ DEVICES_MIN: Final = 100
 ERROR_WARNING_THRESHOLD: Final = 0.05
 INTERVALS_PER_DAY: Final = 96
 
-_SUM_FUNCTIONS: Final = frozenset({"sum", "mean", "weighted-mean"})
-_HISTOGRAM_FUNCTIONS: Final = frozenset({"median", "quantile", "trimmed-mean", "cvar"})
-_SIGMA_TARGET: Final = 100.0
-_HISTOGRAM_SIGMA_TARGET: Final = 40.0  # a histogram samples noise for each bin
 _TAIL_PROBABILITY: Final = 2.0**-60
 
 
 def default_delta(devices: int) -> float:
     """Return the default delta: one in a million, or less for over 100,000 devices."""
     return min(1e-6, 1 / (10 * max(devices, 1)))
-
-
-def uses_histogram(function: str) -> bool:
-    """Return whether a function is answered from a noisy histogram, and not from a noisy sum.
-
-    Raises
-    ------
-    InputError
-        The function allows neither.
-    """
-    if function in _SUM_FUNCTIONS:
-        return False
-    if function in _HISTOGRAM_FUNCTIONS:
-        return True
-    raise InputError(
-        [
-            Finding(
-                "--epsilon",
-                f"{function} with differential privacy is not offered: one device can change it "
-                "by the square of its range, which no useful noise covers",
-                "ask for quantile with --level 0.16 and 0.84; their distance measures the spread",
-            )
-        ]
-    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +89,8 @@ class Participants:
 class ReleasePlan:
     """The calibrated noise mechanism of a release.
 
-    The fixed-point statistic is first rounded to coarse units, in which the noise is added.
+    A release opens ``charge.count`` values. Each is first rounded to coarse units, in which one
+    device changes it by at most ``charge.sensitivity``, and then gets its own draw of noise.
 
     Attributes
     ----------
@@ -126,22 +100,18 @@ class ReleasePlan:
         The epsilon and delta for which the noise is calibrated.
     charge
         The cost of one release, in coarse units.
-    factor, shift
-        A value in coarse units is ``value * factor`` divided by ``2**shift``, rounded down.
     share_ratio : coarse units squared
         The variance of each party's or device's noise, as numerator and denominator; 0 if the
         committee samples the noise jointly.
     share_bound : coarse units
         The largest valid noise share.
-    noise_sd : fixed-point units
-        The standard deviation of the total noise.
+    noise_sd : coarse units
+        The standard deviation of one draw; for ``local``, of one device's noise.
     """
 
     mode: str
     guarantee: Guarantee
     charge: Charge
-    factor: int
-    shift: int
     share_ratio: tuple[int, int]
     share_bound: int
     noise_sd: float
@@ -151,27 +121,12 @@ class ReleasePlan:
         """Return the variance of one share of noise."""
         return Fraction(*self.share_ratio)
 
-    @property
-    def coarse_unit(self) -> float:
-        """Return the size of a coarse unit in fixed-point units."""
-        return float(2.0**self.shift / self.factor)
 
-    def to_fixed_point(self, opened: int, roundings: int = 1) -> float:
-        """Convert an opened value to fixed-point units, adding half a coarse unit per rounding."""
-        return (opened + (0.5 * roundings if self.shift else 0.0)) * self.coarse_unit
-
-
+@cache
 def plan_noise(
-    mode: str,
-    guarantee: Guarantee,
-    participants: Participants,
-    sensitivity: int,
-    *,
-    value_count: int = 1,
-    bound: int = 0,
-    weight_squares: int | None = None,
+    mode: str, guarantee: Guarantee, participants: Participants, draws: int, sigma_target: float
 ) -> ReleasePlan:
-    """Calibrate the noise and the rounding for a guarantee and a sensitivity.
+    """Calibrate the noise for a guarantee.
 
     Parameters
     ----------
@@ -181,15 +136,10 @@ def plan_noise(
         The privacy guarantee to meet.
     participants
         The numbers of devices and parties.
-    sensitivity : > 0, fixed-point units
-        Largest change of each number by one device, from its validated bounds.
-    value_count
-        How many numbers of one release a device changes: 1 for a sum, 2 for a histogram.
-    bound : fixed-point units
-        A bound on the magnitude of a valid statistic.
-    weight_squares
-        Sum of the squares of all weights; by default every device has weight 1. Used by ``local``,
-        where each device's noise is weighted like its reading.
+    draws
+        The number of noisy values in one release.
+    sigma_target : coarse units
+        The approximate size of the noise. A larger one rounds less, but costs more to sample.
 
     Raises
     ------
@@ -198,52 +148,35 @@ def plan_noise(
     """
     if mode not in MODES:
         raise InputError([Finding("--noise", f"found {mode}, expected {', '.join(MODES)}")])
-    invariant(sensitivity > 0 and value_count > 0, "the sensitivity and the count are positive")
-    if value_count > 1 and mode in ("devices", "local"):
-        advice = "use --noise committee or parties"
-        problem = f"a histogram needs noise in every bin, too much from {mode}"
-        raise InputError([Finding("--noise", problem, advice)])
     kind = "gaussian" if mode in ("committee", "local") else "skellam"
-    count = value_count * guarantee.releases
+    count = draws * guarantee.releases
     noise_multiplier = calibrate_sigma(kind, guarantee.epsilon, guarantee.delta / 2, 1, count)
     if noise_multiplier > SIGMA_MAX:
         problem = f"epsilon {guarantee.epsilon:g} for {guarantee.releases} releases asks for noise"
         problem += f" of {noise_multiplier:.0f} times the largest change by one device"
         raise InputError([Finding("--epsilon", problem, "raise epsilon or release less often")])
-    target_sensitivity = max(
-        int((_SIGMA_TARGET if value_count == 1 else _HISTOGRAM_SIGMA_TARGET) / noise_multiplier), 1
-    )
-    factor, shift = _choose_rounding(sensitivity, target_sensitivity, bound)
-    coarse_sensitivity = -(-factor * sensitivity // 2**shift)
+    sensitivity = max(int(sigma_target / noise_multiplier), 1)
     slack = _sampling_delta(kind, mode, guarantee.epsilon, participants)
     if 2 * count * slack > guarantee.delta:
         problem = f"found {guarantee.delta:g}, below the sampling error of {count} noise values"
         advice = f"use {4 * count * slack:.1g} or more, or a smaller epsilon"
         raise InputError([Finding("--delta", problem, advice)])
-    sigma = calibrate_sigma(
-        kind, guarantee.epsilon, guarantee.delta, coarse_sensitivity, count, slack
-    )
-    charge = Charge(kind, sigma, coarse_sensitivity, value_count, slack * value_count)
-    variance, share_bound, total_variance = _size_noise_shares(
-        mode, sigma, participants, weight_squares or participants.devices
-    )
-    coarse_unit = 2.0**shift / factor
+    sigma = calibrate_sigma(kind, guarantee.epsilon, guarantee.delta, sensitivity, count, slack)
+    charge = Charge(kind, sigma, sensitivity, draws, slack * draws)
+    variance, share_bound, total_variance = _size_noise_shares(mode, sigma, participants)
     return ReleasePlan(
-        mode,
-        guarantee,
-        charge,
-        factor,
-        shift,
-        variance.as_integer_ratio(),
-        share_bound,
-        math.sqrt(total_variance) * coarse_unit,
+        mode, guarantee, charge, variance.as_integer_ratio(), share_bound, math.sqrt(total_variance)
     )
 
 
-def _choose_rounding(sensitivity: int, target: int, bound: int) -> tuple[int, int]:
-    """Return the factor and shift that reduce the sensitivity to about ``target`` coarse units."""
+def choose_rounding(sensitivity: int, target: int, bound: int) -> tuple[int, int]:
+    """Return the factor and shift that reduce the sensitivity to at most ``target`` coarse units.
+
+    A value of at most ``bound`` is multiplied by the factor, divided by ``2**shift`` and rounded
+    down.
+    """
     if sensitivity <= target:
-        return 1, 0
+        return target // sensitivity, 0
     spare_bits = COMPARABLE_BITS - 1 - max(bound, sensitivity).bit_length()
     if spare_bits < 0:
         problem = f"values of {max(bound, sensitivity).bit_length()} bits cannot be rounded"
@@ -272,7 +205,7 @@ def _sampling_delta(kind: str, mode: str, epsilon: float, participants: Particip
 
 
 def _size_noise_shares(
-    mode: str, sigma: float, participants: Participants, weight_squares: int
+    mode: str, sigma: float, participants: Participants
 ) -> tuple[Fraction, int, float]:
     """Return variance and bound of one share of noise, and the variance of all together."""
     required_variance = Fraction(math.ceil(sigma**2 * 1024), 1024)
@@ -282,7 +215,7 @@ def _size_noise_shares(
         return (
             required_variance,
             tail_bound(float(required_variance)),
-            float(required_variance) * weight_squares,
+            float(required_variance),
         )
     if mode == "parties":
         honest, contributors = participants.parties - participants.degree, participants.parties

@@ -1,161 +1,190 @@
-"""The MPC program and input encoding of a differentially private statistic [analytics 7.2].
+"""The MPC program that releases a differentially private statistic [analytics 7.7].
 
-The mode of the noise says who adds it: the MPC ``committee`` jointly, each of its ``parties``, all
-``devices`` in small shares, or each device in full (``local``). If the parties add it, each acts as
-one extra client per opened value. The reading of such a client has no weight, and the devices'
-noise is then fixed at zero.
-
-The *sources* of a query are its devices.
+It reads only a *summary* of the sources (:mod:`veilgrid.analytics.aggregate.summary`), and opens
+values only through :class:`NoisyOpener`, which adds a draw of noise to each. A *cut* is the bin in
+which the cumulative weight reaches a level.
 """
 
-from collections.abc import Mapping
-from dataclasses import dataclass, replace
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.analytics.aggregate.robust import encode_values, histogram_layout, number_layout
-from veilgrid.analytics.dp.query import (
-    BIN_COUNT,
-    NOISE_CLIENT_PREFIX,
-    CalibratedQuery,
-    check_participation,
-    local_bounds,
-    sample_noise_shares,
-    to_coarse_units,
-)
+from veilgrid.analytics.aggregate.query import RoundPlan
+from veilgrid.analytics.aggregate.robust import BIN_COUNT
+from veilgrid.analytics.dp.mechanisms import choose_rounding
+from veilgrid.analytics.dp.query import SEARCH_DRAWS, CalibratedNoise
+from veilgrid.analytics.reputation.fences import RELIABILITY_MAX, place_fences
 from veilgrid.errors import invariant
-from veilgrid.mpc import Mpc, MpcCoroutine, Shares
-from veilgrid.mpc.inputs.batch import BulkBatch
-from veilgrid.mpc.inputs.layout import Integers, Layout, Number
+from veilgrid.mpc import Mpc, MpcCoroutine, Shares, concatenate
+from veilgrid.mpc.field.prime import prefix_sums
+from veilgrid.mpc.inputs.layout import Integers
 from veilgrid.mpc.noise import coarsen, discrete_gaussian
-from veilgrid.secret import Randomness
 
-
-def list_clients(query: CalibratedQuery) -> list[str]:
-    """Return the names of all clients: the devices, and the parties that add noise."""
-    names = [*(entry.name for entry in query.sources), *_noise_clients(query)]
-    invariant(len(set(names)) == len(names), "no device has the name of a noise client")
-    return names
-
-
-def _noise_clients(query: CalibratedQuery) -> dict[str, str]:
-    """Map each client that carries a party's noise to that party."""
-    if query.plan.mode != "parties":
-        return {}
-    suffixes = [f", bin {k}" for k in range(BIN_COUNT)] if query.edges else [""]
-    numbers = range(1, query.participants.parties + 1)
-    return {
-        f"{NOISE_CLIENT_PREFIX}{party}{suffix}": str(party)
-        for party in numbers
-        for suffix in suffixes
-    }
-
-
-def _client_bounds(query: CalibratedQuery) -> tuple[Integers, Integers]:
-    """Return the bounds of all clients' readings; a party's reading is a fixed constant."""
-    fixed = [query.edges[0] if query.edges else 0] * len(_noise_clients(query))
-    lower = np.array([*(entry.lower for entry in query.sources), *fixed], np.int64)
-    upper = np.array([*(entry.upper for entry in query.sources), *fixed], np.int64)
-    return lower, upper
-
-
-def input_layout(query: CalibratedQuery) -> Layout:
-    """Return the layout of a client's input, whose bounds are checked on shares."""
-    plan, edges = query.plan, np.array(query.edges, np.int64)
-    if plan.mode == "local":
-        # One number, noise included: not even all parties together see the reading.
-        bounds = np.array([local_bounds(plan, entry) for entry in query.sources], np.int64)
-        return number_layout(bounds[:, 0], bounds[:, 1])
-    lower, upper = _client_bounds(query)
-    layout = histogram_layout(lower, upper, edges) if edges.size else number_layout(lower, upper)
-    if plan.mode == "committee":
-        return layout
-    bound = np.full(len(lower), plan.share_bound, np.int64)
-    if plan.mode == "parties":
-        bound[: len(query.sources)] = 0
-    return replace(layout, parts=(*layout.parts, Number("noise", -bound, bound)))
-
-
-def encode_inputs(
-    query: CalibratedQuery, values: Mapping[str, int], randomness: Randomness
-) -> dict[str, list[int]]:
-    """Encode the clients' inputs, each with its own noise share.
-
-    ``values`` holds the fixed-point reading of each device. A missing device sends nothing, and a
-    reading outside its bounds gives an input that fails validation.
-    """
-    plan, noise_clients, names = query.plan, _noise_clients(query), list_clients(query)
-    lower, upper = _client_bounds(query)
-    readings = np.array(
-        [values.get(*entry) for entry in zip(names, lower.tolist(), strict=True)], np.int64
-    )
-    samples = sample_noise_shares(plan, len(noise_clients or names), randomness)
-    noise = np.array([0] * (len(names) - len(samples)) + samples, np.int64)
-    if plan.mode == "local":
-        # The parties cannot check a noisy reading, so an honest device clips it itself.
-        clipped = np.clip(readings, lower, upper).tolist()
-        readings = np.array([to_coarse_units(plan, value) for value in clipped], np.int64) + noise
-    edges = np.array(query.edges, np.int64) if query.edges else None
-    rows = zip(names, encode_values(input_layout(query), readings, edges, noise=noise), strict=True)
-    return {name: row.tolist() for name, row in rows if name in values or name in noise_clients}
+_LEVEL_SCALE: Final = 1 << 12
 
 
 @dataclass(frozen=True, slots=True)
-class NoisyRound:
-    """A calibrated query and the number of valid readings without which nothing is opened."""
+class CoarseValues:
+    """Shared values in the units of the noise.
 
-    query: CalibratedQuery
-    """The statistic with its devices and its noise."""
-    count_min: int
+    Attributes
+    ----------
+    unit
+        The size of a coarse unit in the original ones.
+    offset : coarse units
+        What rounding down has removed on average.
+    """
 
-    @property
-    def layout(self) -> Layout:
-        """The layout of a client's input."""
-        return input_layout(self.query)
+    shares: Shares
+    unit: float
+    offset: float
 
-    def evaluate(self, mpc: Mpc, batch: BulkBatch) -> MpcCoroutine[dict[str, object]]:
-        """Add noise to the statistic and open it.
 
-        The output maps ``numbers`` to the opened integers, ``clients`` to the accepted devices,
-        ``flags`` to the reasons for rejections, and ``silent`` to parties without valid noise.
-        """
-        noise_clients = _noise_clients(self.query)
-        failed_parties = sorted(
-            {noise_clients[name] for name in batch.flags if name in noise_clients}
-        )
-        devices = [name for name in batch.clients if name not in noise_clients]
-        check_participation(self.query, len(devices), len(failed_parties), self.count_min)
-        opened = yield from release_statistic(mpc, self.query, batch)
-        return {
-            "numbers": [str(value) for value in opened],
-            "clients": devices,
-            "flags": {
-                name: reason for name, reason in batch.flags.items() if name not in noise_clients
-            },
-            "replaced": [],
-            "silent": failed_parties,
-        }
+class NoisyOpener:
+    """Opens values with noise, and uses each draw once.
+
+    Parameters
+    ----------
+    draws
+        Shares of the noise of one release.
+    sensitivity : coarse units
+        The largest change by one source that a draw hides.
+    """
+
+    def __init__(self, mpc: Mpc, draws: Shares, sensitivity: int) -> None:
+        self._mpc = mpc
+        self._draws = draws
+        self._sensitivity = sensitivity
+
+    def coarsen(self, values: Shares, sensitivity: int) -> MpcCoroutine[CoarseValues]:
+        """Round values, each of which one source changes by at most ``sensitivity``."""
+        factor, shift = choose_rounding(max(sensitivity, 1), self._sensitivity, values.bound)
+        shares = yield from coarsen(self._mpc, values, factor, shift)
+        return CoarseValues(shares, 2.0**shift / factor, 0.5 if shift else 0.0)
+
+    def open(
+        self, values: CoarseValues, indices: Sequence[int] = (0,), repeats: int = 1
+    ) -> MpcCoroutine[list[float]]:
+        """Return some of the values in their original units, each with the mean of some draws."""
+        count = len(indices) * repeats
+        invariant(count <= len(self._draws), "no more is opened than was charged")
+        noise = self._draws[:count].sum(repeats)
+        self._draws = self._draws[count:]
+        opened = yield from self._mpc.open(values.shares[list(indices)] * repeats + noise)
+        return [(number / repeats + values.offset) * values.unit for number in opened]
 
 
 def release_statistic(
-    mpc: Mpc, query: CalibratedQuery, batch: BulkBatch
-) -> MpcCoroutine[list[int]]:
-    """Add noise to the statistic and open it, in coarse units."""
-    plan, weights = query.plan, query.weights
-    factors = np.array([weights.get(name, 0) for name in batch.names], np.int64)
-    accepted_weights = np.where(batch.is_counted, factors, 0)
-    if plan.mode == "local":
-        return (yield from mpc.open(batch.number("value").weighted_sum(accepted_weights)))
-    statistic: Shares
-    if query.edges:
-        statistic = batch.column_sums("bin", accepted_weights)
+    mpc: Mpc, summary: Mapping[str, Shares], plan: RoundPlan, noise: CalibratedNoise
+) -> MpcCoroutine[dict[str, Any]]:
+    """Open the noisy values from which the statistic follows.
+
+    Returns
+    -------
+    output
+        ``probes`` holds the search for the first cut, as pairs of an edge's index and the weight
+        below it minus the level's share of the total. ``sum`` is the weighted sum of the readings,
+        clipped to ``range``, minus ``centre``. ``weight`` is the total weight if it is secret, and
+        ``fences`` are for the reliabilities. Weights are in the units of the public ones.
+    """
+    charge = noise.release.charge
+    if noise.release.mode == "committee":
+        draws = yield from discrete_gaussian(mpc, charge.count, charge.sigma)
     else:
-        statistic = batch.number("value").weighted_sum(accepted_weights)
-    statistic = yield from coarsen(mpc, statistic, plan.factor, plan.shift)
-    if plan.mode == "committee":
-        noise = yield from discrete_gaussian(mpc, len(statistic), plan.charge.sigma)
+        draws = summary["noise"]
+    opener = NoisyOpener(mpc, draws, charge.sensitivity)
+    reliability_max = RELIABILITY_MAX if noise.has_secret_weights else 1
+    output: dict[str, Any] = {}
+    cuts: list[int] = []
+    if noise.levels:
+        cuts, output["probes"] = yield from _search_cuts(mpc, opener, summary, noise)
+    if plan.spec.tracks_reputation:
+        low, high = _outer_edges(plan, cuts[-2:])
+        tolerance = math.ceil(plan.spec.tolerance * plan.scale)
+        output["fences"] = place_fences(low, high, noise.levels[-2], tolerance)
+    if not noise.sum_draws:
+        return output
+    total, sensitivity, output["range"], output["centre"] = _select_sum(summary, plan, noise, cuts)
+    coarse = yield from opener.coarsen(total, sensitivity * reliability_max)
+    (noisy_sum,) = yield from opener.open(coarse, repeats=noise.sum_draws)
+    output["sum"] = noisy_sum / reliability_max
+    output["sum_unit"] = coarse.unit / reliability_max
+    if noise.weight_draws:
+        weight_max = int(plan.weights.max()) * reliability_max
+        coarse = yield from opener.coarsen(summary["counts"].sum(), weight_max)
+        (noisy_weight,) = yield from opener.open(coarse, repeats=noise.weight_draws)
+        output["weight"] = noisy_weight / reliability_max
+    return output
+
+
+def _search_cuts(
+    mpc: Mpc, opener: NoisyOpener, summary: Mapping[str, Shares], noise: CalibratedNoise
+) -> MpcCoroutine[tuple[list[int], list[tuple[int, float]]]]:
+    """Return the bin of each level by binary search, and the probes of the first search.
+
+    A source adds ``1 - level`` times its weight to the excess at an edge above it, and otherwise
+    ``-level`` times. Neither its reading nor its reliability can change that by more than its
+    weight.
+    """
+    counts = summary["counts" if noise.rank_weights is None else "ranks"]
+    weights = noise.weights if noise.rank_weights is None else noise.rank_weights
+    unit = _LEVEL_SCALE * (RELIABILITY_MAX if noise.has_secret_weights else 1)
+    cumulative = mpc.wrap(prefix_sums(counts.data), counts.bound)
+    below, total = cumulative[: BIN_COUNT - 1], cumulative[BIN_COUNT - 1]
+    excesses = concatenate(
+        [below * _LEVEL_SCALE - total * round(level * _LEVEL_SCALE) for level in noise.levels]
+    )
+    coarse = yield from opener.coarsen(excesses, int(weights.max()) * unit)
+    cuts, probes = [0] * len(noise.levels), []
+    for step in reversed(range(SEARCH_DRAWS)):
+        edges = [cut + (1 << step) for cut in cuts]
+        indices = [search * (BIN_COUNT - 1) + edge - 1 for search, edge in enumerate(edges)]
+        opened = yield from opener.open(coarse, indices)
+        probes.append((edges[0], opened[0] / unit))
+        cuts = [
+            edge if excess < 0 else cut
+            for cut, edge, excess in zip(cuts, edges, opened, strict=True)
+        ]
+    return cuts, probes
+
+
+def _outer_edges(plan: RoundPlan, cuts: Sequence[int]) -> tuple[int, int]:
+    edges = plan.histogram_edges
+    return int(edges[min(cuts)]), int(edges[max(cuts) + 1])
+
+
+def _select_sum(
+    summary: Mapping[str, Shares], plan: RoundPlan, noise: CalibratedNoise, cuts: Sequence[int]
+) -> tuple[Shares, int, tuple[int, int], int]:
+    """Return the sum to release, its sensitivity, the range of its terms, and their centre."""
+    if plan.method == "linear":
+        bounds = int(plan.lower.min()), int(plan.upper.max())
+        if not noise.has_secret_weights:
+            return summary["sum"], _largest_change(plan, plan.lower, plan.upper), bounds, 0
+        # A reliability can take a source's term to zero, so its range includes the centre.
+        centre = sum(_outer_edges(plan, cuts)) // 2
+        lower, upper = np.minimum(plan.lower, centre), np.maximum(plan.upper, centre)
+        total = summary["sum"] - summary["counts"].sum() * centre
+        return total, _largest_change(plan, lower, upper), bounds, centre
+    edges = plan.histogram_edges
+    if plan.spec.function == "trimmed-mean":
+        low, high = _outer_edges(plan, cuts[:2])
+        centre = (low + high) // 2
+    elif plan.spec.side == "upper":
+        low, high = int(edges[cuts[0] + 1]), int(edges[-1])
+        centre = low
     else:
-        first = len(query.sources) if plan.mode == "parties" else 0
-        rows = np.arange(first, len(batch.names)).reshape(-1, len(statistic))
-        noise = batch.number("noise")[rows.T.ravel()].sum(len(rows))
-    return (yield from mpc.open(statistic + noise))
+        low, high = int(edges[0]), int(edges[cuts[0]])
+        centre = high
+    is_inside = (edges[:-1] >= low) & (edges[:-1] < high)
+    total = summary["counts"].weighted_sum(np.clip(edges[:-1], low, high) - centre)
+    total += summary["offsets"].weighted_sum(is_inside.astype(np.int64))
+    bound = summary["counts"].bound * (high - low)
+    return total.with_bound(bound), int(plan.weights.max()) * (high - low), (low, high), centre
+
+
+def _largest_change(plan: RoundPlan, lower: Integers, upper: Integers) -> int:
+    return int((plan.weights * (upper - lower)).max())

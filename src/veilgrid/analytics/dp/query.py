@@ -1,300 +1,207 @@
-"""Calibration, noise shares and decoding of a differentially private statistic [analytics 7.2].
+"""Calibration of a differentially private statistic [analytics 7.2].
 
-Sums and means have noise added to the sum. Medians, quantiles, trimmed means and tail means are
-post-processed from a histogram with noisy counts. Only noisy values are opened.
+A release consists of a fixed number of *draws*, each of which adds noise to one value. A sum or
+mean takes one. The other functions first search for *cuts*, the bins in which the cumulative weight
+reaches a level, with six noisy counts each [analytics 7.7].
 
-A *noise share* is the part of the noise that one party or device adds. The *mode* says who adds
-noise: the MPC ``committee`` jointly, each of its ``parties``, all ``devices`` in small shares, or
-each device in full (``local``).
+The *mode* says who adds the noise: the MPC ``committee`` jointly, each of its ``parties``, all
+``devices`` in small shares, or each device in full (``local``).
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 import numpy as np
-import numpy.typing as npt
 
+from veilgrid.analytics.aggregate.query import (
+    QUANTILE_FUNCTIONS,
+    AggregateSpec,
+    NoiseSpec,
+    RoundPlan,
+    Source,
+    plan_round,
+)
+from veilgrid.analytics.aggregate.robust import BIN_COUNT, number_layout
 from veilgrid.analytics.dp.mechanisms import (
     Guarantee,
     Participants,
     ReleasePlan,
+    default_delta,
     plan_noise,
-    predicted_error,
-    uses_histogram,
 )
-from veilgrid.analytics.dp.sampler import discrete_gaussian as gaussian_draws
-from veilgrid.analytics.dp.sampler import skellam
-from veilgrid.errors import RunAborted, invariant
-from veilgrid.secret import Randomness
+from veilgrid.analytics.reputation.fences import QUARTILE
+from veilgrid.analytics.reputation.weights import ReputationSettings, compute_weights
+from veilgrid.errors import Finding, InputError
+from veilgrid.mpc.inputs.layout import Integers
+from veilgrid.mpc.session.threshold import has_honest_majority, require_honest_majority
 
-Floats = npt.NDArray[np.float64]
+SEARCH_DRAWS: Final = (BIN_COUNT - 1).bit_length()
 
-BIN_COUNT: Final = 64
-NOISE_CLIENT_PREFIX: Final = "noise of party "
+RANK_ERROR_MAX: Final = 0.05
+"""The noise of a count, relative to the total weight, above which there are too few sources."""
 
+_WEIGHT_DRAWS: Final = 2
+_FENCE_TRIMS: Final = (0.1, 0.4)
+"""The trims whose cuts are far enough from the ends and the middle to place the fences."""
 
-@dataclass(frozen=True, slots=True)
-class PrivateSource:
-    """A device with its public bounds and weight.
-
-    Attributes
-    ----------
-    name
-        The name of the device.
-    lower, upper : fixed-point units
-        Bounds of its reading, which are checked on shares.
-    weight
-        A public integer, fixed before the round.
-    """
-
-    name: str
-    lower: int
-    upper: int
-    weight: int = 1
+_SIGMA_TARGET: Final = 100.0
+_SEARCH_SIGMA_TARGET: Final = 40.0
+_SOURCE_SIGMA_TARGET: Final = 2000.0
+"""The size of the noise in coarse units if every source rounds its own reading to them."""
 
 
-@dataclass(frozen=True, slots=True)
-class CalibratedQuery:
-    """A statistic with its devices and its calibrated noise.
+@dataclass(frozen=True, slots=True, eq=False)
+class CalibratedNoise:
+    """The noise of a statistic, and the use of its draws.
 
     Attributes
     ----------
-    function
-        ``sum``, ``mean``, ``weighted-mean``, ``median``, ``quantile``, ``trimmed-mean``, ``cvar``.
-    level : 0..1
-        Level of the quantile or tail mean, or the fraction trimmed at each end.
-    side
-        The tail of the tail mean, ``upper`` or ``lower``.
-    sources
-        The devices that submit readings.
+    release
+        The mechanism and its privacy cost.
     participants
         The numbers of devices and parties.
-    plan
-        The noise mechanism and its parameters.
-    edges : (bin + 1,), fixed-point units
-        Histogram bin edges; empty for sums.
+    weights : (source,)
+        The public weights in the statistic, even if each source applies its own.
+    levels
+        The levels of the cuts: those of the function, then any that only the fences need.
+    sum_draws, weight_draws
+        The draws that are averaged for the sum and for the secret total weight.
+    rank_weights : (source,) or None
+        The weights in the search, without tiers, if there are too few sources for the full ones.
+    has_secret_weights
+        Whether the public weights are multiplied by secret reliabilities.
     """
 
-    function: str
-    level: float
-    side: str
-    sources: tuple[PrivateSource, ...]
+    release: ReleasePlan
     participants: Participants
-    plan: ReleasePlan
-    edges: tuple[int, ...] = ()
+    weights: Integers
+    levels: tuple[float, ...] = ()
+    sum_draws: int = 1
+    weight_draws: int = 0
+    rank_weights: Integers | None = None
+    has_secret_weights: bool = False
 
     @property
-    def weights(self) -> dict[str, int]:
-        """Return the weight of each device in the statistic."""
-        is_weighted = self.function == "weighted-mean" or bool(self.edges)
-        return {source.name: source.weight if is_weighted else 1 for source in self.sources}
+    def is_local(self) -> bool:
+        """Whether the readings arrive with all their noise, so that the parties add none."""
+        return self.release.mode == "local"
 
 
 def calibrate(
-    function: str,
-    sources: Sequence[PrivateSource],
-    guarantee: Guarantee,
+    spec: AggregateSpec,
+    noise: NoiseSpec,
+    sources: Sequence[Source],
+    settings: ReputationSettings,
+    reliabilities: Sequence[float] | None,
     participants: Participants,
-    *,
-    mode: str = "committee",
-    level: float = 0.5,
-    side: str = "upper",
-) -> CalibratedQuery:
-    """Calibrate the noise for a statistic.
-
-    Parameters
-    ----------
-    function, level, side
-        See :class:`CalibratedQuery`.
-    sources
-        The devices. The noise depends only on their bounds and weights.
-    guarantee, participants, mode
-        See :func:`~veilgrid.analytics.dp.mechanisms.plan_noise`.
+) -> tuple[RoundPlan, CalibratedNoise]:
+    """Return the encoding and weights of a round, as :func:`plan_round` does, and its noise.
 
     Raises
     ------
     InputError
-        The function allows no useful noise, or the guarantee cannot be met.
+        The guarantee cannot be met, or not with this mode.
     """
-    devices = tuple(sources)
-    invariant(len(devices) > 0, "there is at least one device")
-    if uses_histogram(function):
-        # One device moves its weight from one bin to another: two numbers, each by its weight.
-        largest = max(source.weight for source in devices)
-        total = sum(source.weight for source in devices)
-        plan = plan_noise(mode, guarantee, participants, largest, value_count=2, bound=total)
-        return CalibratedQuery(
-            function, level, side, devices, participants, plan, _uniform_edges(devices)
-        )
-    weighted = function == "weighted-mean"
-    weights = [source.weight if weighted else 1 for source in devices]
-    sensitivities = [
-        w * (source.upper - source.lower) for w, source in zip(weights, devices, strict=True)
-    ]
-    bound = sum(
-        w * max(abs(source.lower), abs(source.upper))
-        for w, source in zip(weights, devices, strict=True)
-    )
-    if mode == "local":
-        sensitivities = [source.upper - source.lower for source in devices]
-    weight_squares = sum(w * w for w in weights)
-    plan = plan_noise(
-        mode,
-        guarantee,
+    plan = plan_round(spec, sources, settings, reliabilities)
+    delta = default_delta(len(sources)) if noise.delta is None else noise.delta
+    guarantee = Guarantee(noise.epsilon, delta, noise.releases)
+    parties, degree = participants.parties, participants.degree
+    if noise.mode == "committee":
+        alternative = "--noise devices or parties"
+        require_honest_majority(parties, degree, "sampling noise jointly", alternative)
+    if noise.mode == "local" and plan.method != "linear":
+        problem = f"the {spec.function} of readings with local noise would be that of the noise"
+        raise InputError([Finding("--noise", problem, "use committee, parties or devices")])
+    if noise.mode == "local" or not has_honest_majority(parties, degree):
+        release = plan_noise(noise.mode, guarantee, participants, 1, _SOURCE_SIGMA_TARGET)
+        calibrated = CalibratedNoise(release, participants, plan.weights)
+        if noise.mode != "local":
+            return _weigh_at_sources(plan, sources, release), calibrated
+        scale = _coarse_scale([source.upper - source.lower for source in sources], release)
+        margin = release.share_bound
+        plan = plan_round(spec, sources, settings, reliabilities, scale=scale, margin=margin)
+        return plan, calibrated
+    levels = _choose_levels(plan)
+    search_draws = SEARCH_DRAWS * len(levels)
+    has_secret_weights = spec.tracks_reputation and plan.is_weighted
+    sum_draws = _count_sum_draws(plan, search_draws)
+    weight_draws = _WEIGHT_DRAWS if has_secret_weights and sum_draws else 0
+    target = _SEARCH_SIGMA_TARGET if levels else _SIGMA_TARGET
+    draws = search_draws + sum_draws + weight_draws
+    release = plan_noise(noise.mode, guarantee, participants, draws, target)
+    rank_weights = None
+    if levels and spec.function != "cvar" and rank_error(release, plan.weights) > RANK_ERROR_MAX:
+        rank_weights = _weigh_without_tiers(plan, sources, settings)
+    return plan, CalibratedNoise(
+        release,
         participants,
-        max(*sensitivities, 1),
-        bound=bound,
-        weight_squares=weight_squares,
-    )
-    return CalibratedQuery(function, level, side, devices, participants, plan)
-
-
-def _uniform_edges(sources: Sequence[PrivateSource]) -> tuple[int, ...]:
-    low, high = min(source.lower for source in sources), max(source.upper for source in sources)
-    width = max(high - low + 1, BIN_COUNT)  # the last edge lies beyond the highest reading
-    return tuple(low + width * k // BIN_COUNT for k in range(BIN_COUNT + 1))
-
-
-def predict_error(query: CalibratedQuery) -> float:
-    """Return the predicted error due to noise.
-
-    For a sum or mean, this is the noise's standard deviation relative to the result when all
-    readings are in the middle of their bounds. For a histogram, it is the rank error as a fraction
-    of the devices.
-    """
-    if query.edges:
-        total = sum(source.weight for source in query.sources)
-        return float(query.plan.noise_sd * (BIN_COUNT / 2) ** 0.5 / total)
-    weights = query.weights
-    ranges = [
-        float(weights[source.name] * (source.upper - source.lower)) for source in query.sources
-    ]
-    return predicted_error(query.plan.noise_sd, ranges) if sum(ranges) else 0.0
-
-
-# -- inputs --------------------------------------------------------------------------------------
-
-
-def local_bounds(plan: ReleasePlan, source: PrivateSource) -> tuple[int, int]:
-    """Return the bounds of a coarse reading with a device's own noise."""
-    low, high = to_coarse_units(plan, source.lower), to_coarse_units(plan, source.upper)
-    return low - plan.share_bound, high + plan.share_bound
-
-
-def to_coarse_units(plan: ReleasePlan, value: int) -> int:
-    """Round a reading down to the coarse units in which noise is added."""
-    return (value * plan.factor) >> plan.shift
-
-
-def sample_noise_shares(plan: ReleasePlan, count: int, randomness: Randomness) -> list[int]:
-    """Sample noise shares, resampling any that exceed the bound."""
-    if plan.mode == "committee":
-        return [0] * count
-    noise_shares: list[int] = []
-    while len(noise_shares) < count:
-        missing = count - len(noise_shares)
-        if plan.mode == "local":
-            samples = gaussian_draws(randomness, plan.share_variance, missing)
-        else:
-            samples = skellam(randomness, plan.share_variance, missing).tolist()
-        noise_shares += [noise for noise in samples if abs(noise) <= plan.share_bound]
-    return noise_shares
-
-
-# -- the round -----------------------------------------------------------------------------------
-
-
-def check_participation(
-    query: CalibratedQuery, devices: int, failed_parties: int, count_min: int
-) -> None:
-    """Abort the round if too few devices or parties contributed readings or noise."""
-    participants, plan = query.participants, query.plan
-    if devices < count_min:
-        raise RunAborted(f"only {devices} valid readings, at least {count_min} are needed")
-    if plan.mode == "parties" and failed_parties > participants.degree:
-        raise RunAborted(
-            f"{failed_parties} parties added no valid noise, at most {participants.degree} may fail"
-        )
-    devices_min = int(participants.honest_share * participants.devices)
-    if plan.mode == "devices" and devices < devices_min:
-        raise RunAborted(f"only {devices} devices added noise, at least {devices_min} are needed")
-
-
-# -- decoding ------------------------------------------------------------------------------------
-
-
-def decode_statistic(
-    query: CalibratedQuery, opened: Sequence[int], clients: Sequence[str]
-) -> float:
-    """Decode the opened noisy values into the statistic, in fixed-point units."""
-    plan, weights = query.plan, query.weights
-    total = sum(weights[name] for name in clients)
-    # Local readings were rounded down one by one: half a coarse unit is missing for each.
-    values = [plan.to_fixed_point(value, total if plan.mode == "local" else 1) for value in opened]
-    if query.edges:
-        return histogram_statistic(query.function, query.level, values, query.edges, query.side)
-    if query.function == "sum":
-        return values[0]
-    return values[0] / total
-
-
-def histogram_statistic(
-    function: str,
-    level: float,
-    counts: Sequence[float],
-    edges: Sequence[int],
-    side: str = "upper",
-) -> float:
-    """Return a quantile, trimmed mean or tail mean (CVaR) of a noisy histogram.
-
-    Parameters
-    ----------
-    function
-        ``median``, ``quantile``, ``trimmed-mean`` or ``cvar``.
-    level : 0..1
-        The level of the quantile or tail mean, or the fraction trimmed at each end.
-    counts : (bin,)
-        The noisy counts; negative ones count as 0.
-    edges : (bin + 1,)
-        The bin edges.
-    side
-        The tail of the tail mean.
-    """
-    masses = np.maximum(np.asarray(counts, np.float64), 0.0)
-    total = float(masses.sum())
-    if total <= 0:
-        return float(edges[0] + edges[-1]) / 2
-    cdf = np.concatenate([[0.0], np.cumsum(masses) / total])
-    edge_values = np.asarray(edges, np.float64)
-    match function:
-        case "median":
-            return _inverse_cdf(cdf, edge_values, 0.5)
-        case "quantile":
-            return _inverse_cdf(cdf, edge_values, level)
-        case "trimmed-mean":
-            return _mean_between(cdf, edge_values, level, 1 - level)
-        case _ if side == "lower":
-            return _mean_between(cdf, edge_values, 0.0, 1 - level)
-        case _:
-            return _mean_between(cdf, edge_values, level, 1.0)
-
-
-def _inverse_cdf(cdf: Floats, edge_values: Floats, level: float) -> float:
-    k = int(np.clip(np.searchsorted(cdf, level, side="left"), 1, cdf.size - 1))
-    fraction = (level - cdf[k - 1]) / max(cdf[k] - cdf[k - 1], 1e-300)
-    return float(
-        edge_values[k - 1] + min(max(fraction, 0.0), 1.0) * (edge_values[k] - edge_values[k - 1])
+        plan.weights,
+        levels,
+        sum_draws,
+        weight_draws,
+        rank_weights,
+        has_secret_weights,
     )
 
 
-def _mean_between(cdf: Floats, edge_values: Floats, low: float, high: float) -> float:
-    """Return the mean between two quantile levels, assuming a uniform density in each bin."""
-    masses = np.clip(np.minimum(cdf[1:], high) - np.maximum(cdf[:-1], low), 0.0, None)
-    if masses.sum() <= 0:
-        return _inverse_cdf(cdf, edge_values, (low + high) / 2)
-    gaps = np.maximum(cdf[1:] - cdf[:-1], 1e-300)
-    start = np.clip((np.maximum(cdf[:-1], low) - cdf[:-1]) / gaps, 0.0, 1.0)
-    stop = np.clip((np.minimum(cdf[1:], high) - cdf[:-1]) / gaps, 0.0, 1.0)
-    middles = edge_values[:-1] + (start + stop) / 2 * np.diff(edge_values)
-    return float(np.dot(masses, middles) / masses.sum())
+def rank_error(release: ReleasePlan, weights: Integers) -> float:
+    """Return the standard deviation of a noisy count as a fraction of the total weight."""
+    return release.noise_sd / release.charge.sensitivity * float(weights.max() / weights.sum())
+
+
+def _choose_levels(plan: RoundPlan) -> tuple[float, ...]:
+    spec = plan.spec
+    quartiles = (QUARTILE, 1 - QUARTILE) if spec.tracks_reputation else ()
+    if spec.function == "trimmed-mean":
+        is_enough = _FENCE_TRIMS[0] <= plan.trim <= _FENCE_TRIMS[1]
+        return (plan.trim, 1 - plan.trim, *(() if is_enough else quartiles))
+    if spec.function == "cvar":
+        return (spec.cvar_level if spec.side == "upper" else 1 - spec.cvar_level, *quartiles)
+    if spec.function in QUANTILE_FUNCTIONS:
+        return (spec.quantile_level, *quartiles)
+    return quartiles
+
+
+def _count_sum_draws(plan: RoundPlan, search_draws: int) -> int:
+    """Give the sum a third of the budget if it is clipped, and at least half if it is not."""
+    if plan.spec.function in QUANTILE_FUNCTIONS:
+        return 0
+    return max(search_draws, 1) if plan.method == "linear" else search_draws // 2
+
+
+def _weigh_without_tiers(
+    plan: RoundPlan, sources: Sequence[Source], settings: ReputationSettings
+) -> Integers:
+    if not plan.is_weighted:
+        return plan.weights
+    stated = [1.0 if source.reliability is None else source.reliability for source in sources]
+    return compute_weights([sources[0].tier] * len(sources), stated, settings)
+
+
+def _coarse_scale(ranges: Sequence[float], release: ReleasePlan) -> float:
+    """Return the scale at which the widest range, with both ends rounded, is the sensitivity."""
+    if release.charge.sensitivity < 2:
+        problem = "asks for so much noise that a source cannot round its reading to it"
+        raise InputError([Finding("--epsilon", problem, "raise epsilon or release less often")])
+    return (release.charge.sensitivity - 1) / (max(ranges) or 1.0)
+
+
+def _weigh_at_sources(
+    plan: RoundPlan, sources: Sequence[Source], release: ReleasePlan
+) -> RoundPlan:
+    """Let each source weight and round its own reading, so that the parties only add."""
+    divisors = plan.weights.max() / plan.weights
+    lower = np.array([source.lower for source in sources]) / divisors
+    upper = np.array([source.upper for source in sources]) / divisors
+    scale = _coarse_scale((upper - lower).tolist(), release)
+    low, high = np.rint(lower * scale).astype(np.int64), np.rint(upper * scale).astype(np.int64)
+    return replace(
+        plan,
+        scale=scale,
+        lower=low,
+        upper=high,
+        layout=number_layout(low, high),
+        weights=np.ones(len(sources), np.int64),
+        typical_readings=divisors,
+    )

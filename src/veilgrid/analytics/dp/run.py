@@ -12,16 +12,11 @@ from pathlib import Path
 from typing import Any
 
 from veilgrid.analytics.aggregate.confidence import DEFAULT_CONFIDENCE
-from veilgrid.analytics.aggregate.query import AggregateEstimate, AggregateSpec
-from veilgrid.analytics.aggregate.readings import Readings
-from veilgrid.analytics.aggregate.report import build_report, describe_cost, list_rejected
-from veilgrid.analytics.dp import program
-from veilgrid.analytics.dp.aggregate import NoisyAggregateQuery
+from veilgrid.analytics.aggregate.query import AggregateEstimate, NoiseSpec
+from veilgrid.analytics.aggregate.run import TableAggregate
 from veilgrid.analytics.dp.budget import BudgetFile, open_budget
 from veilgrid.analytics.dp.mechanisms import default_delta
-from veilgrid.analytics.dp.query import CalibratedQuery
-from veilgrid.analytics.local_committee import CommitteeConfig, run_round
-from veilgrid.analytics.reputation.weights import ReputationSettings
+from veilgrid.analytics.dp.query import CalibratedNoise
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,13 +45,18 @@ class PrivacySettings:
     day: str | None = None
     daily_epsilon: float | None = None
 
+    @property
+    def noise(self) -> NoiseSpec:
+        """The guarantee and the mode, as part of a query."""
+        return NoiseSpec(
+            epsilon=self.epsilon, delta=self.delta, releases=self.releases, mode=self.mode
+        )
+
 
 def private_aggregate(
-    readings: Readings,
-    spec: AggregateSpec,
+    table: TableAggregate,
+    noise: CalibratedNoise,
     privacy: PrivacySettings,
-    config: CommitteeConfig,
-    reputation_settings: ReputationSettings,
     notify: Callable[[str], None],
 ) -> tuple[dict[str, Any], AggregateEstimate]:
     """Return the JSON object of a noisy aggregate and the estimate in it.
@@ -67,36 +67,28 @@ def private_aggregate(
     Raises
     ------
     InputError
-        The function has no noisy form, or the budget is exhausted.
+        The budget is exhausted.
     RunAborted
         The parties ended without a result.
     """
-    query = NoisyAggregateQuery(
-        spec,
-        readings.sources,
-        config,
-        privacy.epsilon,
-        privacy.delta,
-        privacy.releases,
-        privacy.mode,
-        reputation_settings,
-    )
-    for line in query.warnings:
+    for line in table.inputs.round_.describe_noise():
         notify(line)
+    if table.config.seed is not None:
+        notify("warning: a seed makes the noise reproducible, so this result is not private")
 
     def compute() -> bytes:
-        return json.dumps(_run_parties(readings, spec, query, config)).encode()
+        run = table.run()
+        return json.dumps(run.report | {"reach": run.estimate.feasible_range}).encode()
 
     spent: dict[str, Any] | None = None
     if privacy.budget is None:
         encoded = compute()
     else:
         day = privacy.day or datetime.now(UTC).date().isoformat()
-        budget_delta = default_delta(len(readings.sources))
-        calibrated = query.parameters.query
+        budget_delta = default_delta(len(table.readings.sources))
         with open_budget(privacy.budget, privacy.daily_epsilon, budget_delta) as budget_file:
-            key = _fingerprint(readings, spec, privacy, calibrated)
-            encoded, is_repeated = budget_file.release(day, key, [calibrated.plan.charge], compute)
+            key = _fingerprint(table, noise, privacy)
+            encoded, is_repeated = budget_file.release(day, key, [noise.release.charge], compute)
             spent = describe_budget(budget_file, privacy, day, is_repeated=is_repeated)
     report = json.loads(encoded)
     report["privacy"]["budget"] = spent
@@ -128,56 +120,23 @@ def describe_budget(
     }
 
 
-def _run_parties(
-    readings: Readings, spec: AggregateSpec, query: NoisyAggregateQuery, config: CommitteeConfig
-) -> dict[str, Any]:
-    """Run the MPC computation and return its result in the form that the budget file stores."""
-    committee, calibrated = config.create(b"private"), query.parameters.query
-    values = {
-        source.name: round(value * query.scale)
-        for source, value in zip(readings.sources, readings.values, strict=True)
-        if value is not None
-    }
-    encoded = program.encode_inputs(calibrated, values, committee.randomness)
-    inputs = {name: encoded.get(name) for name in program.list_clients(calibrated)}
-    run = run_round(query.parameters, committee, inputs, processes=config.processes)
-    estimate, fields = query.decode_estimate(run.result)
-    report = build_report(
-        spec,
-        estimate,
-        config,
-        method="noisy histogram" if query.edges else "noisy sum",
-        accepted=fields["accepted"],
-        rejected=list_rejected(readings, run.result["flags"]),
-        cost=describe_cost(run),
-        privacy=fields["privacy"],
-    )
-    return report | {"reach": estimate.feasible_range}
-
-
-def _fingerprint(
-    readings: Readings,
-    spec: AggregateSpec,
-    privacy: PrivacySettings,
-    calibrated: CalibratedQuery,
-) -> bytes:
+def _fingerprint(table: TableAggregate, noise: CalibratedNoise, privacy: PrivacySettings) -> bytes:
     """Serialise all that determines the result except its noise; only a keyed hash is stored."""
-    weights = calibrated.weights
+    readings, round_ = table.readings, table.inputs.round_
+    spec, weights = round_.spec, noise.weights
+    if table.inputs.reliabilities is not None:
+        weights = weights * table.inputs.reliabilities
     rows = [
-        (
-            source.name,
-            source.tier,
-            source.lower,
-            source.upper,
-            source.reliability,
-            value,
-            weights[source.name],
+        (source.name, source.tier, source.lower, source.upper, source.reliability, value, weight)
+        for source, value, weight in zip(
+            readings.sources, readings.values, weights.tolist(), strict=True
         )
-        for source, value in zip(readings.sources, readings.values, strict=True)
     ]
     rows.sort(key=lambda row: row[0])
-    statistic = [spec.function, calibrated.level, spec.side, spec.count_min]
+    levels = {"trimmed-mean": round_.plan().trim, "cvar": spec.cvar_level}
+    level = levels.get(spec.function, 0.5 if spec.level is None else spec.level)
+    statistic = [spec.function, level, spec.side, spec.count_min]
     if spec.confidence != DEFAULT_CONFIDENCE:  # Stored hashes of the default stay valid.
         statistic.append(spec.confidence)
-    guarantee = [privacy.mode, privacy.epsilon, calibrated.plan.guarantee.delta, privacy.releases]
+    guarantee = [privacy.mode, privacy.epsilon, noise.release.guarantee.delta, privacy.releases]
     return json.dumps([*statistic, *guarantee, rows]).encode()

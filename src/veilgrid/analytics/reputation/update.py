@@ -16,7 +16,9 @@ _BEHAVIOUR_BY_REJECTION = {
     "invalid": Behaviour.INVALID,
     "contradictory": Behaviour.INVALID,
     "unreadable": Behaviour.INVALID,
+    "outside": Behaviour.INVALID,
     "missing": Behaviour.MISSING,
+    "region": Behaviour.MISSING,
 }
 
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from veilgrid.analytics.aggregate.confidence import DEFAULT_FLEET_CONFIDENCE
-from veilgrid.analytics.aggregate.query import Source
+from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.inputs.fleet import read_fleet
 from veilgrid.analytics.inputs.readings import read_readings
 from veilgrid.analytics.inputs.table import INPUTS_MAX, open_table, parse_table
@@ -62,7 +62,7 @@ def read_sources(
     header = parse_table(table, TableSchema(required=("source",)), Diagnostics()).header
     if FAILURE_COLUMN not in header and shocks is None:
         readings, _, warnings = read_readings(table, has_values=False)
-        return _build_entries(readings.sources, [()] * len(readings.sources)), {}, warnings
+        return _build_entries(readings, [()] * len(readings.sources)), {}, warnings
     fleet, fleet_warnings = read_fleet(
         table, open_table(shocks) if shocks else None, ("source", "upper", FAILURE_COLUMN)
     )
@@ -70,12 +70,13 @@ def read_sources(
     readings, _, warnings = read_readings(table, has_values=False, other_columns=failure_columns)
     failures = [tuple(row) for row in fleet.failure_model.failure.T.tolist()]
     scenarios = {"scenarios": fleet.scenarios, "chances": fleet.failure_model.weights.tolist()}
-    return _build_entries(readings.sources, failures), scenarios, [*warnings, *fleet_warnings]
+    return _build_entries(readings, failures), scenarios, [*warnings, *fleet_warnings]
 
 
 def _build_entries(
-    sources: Sequence[Source], failures: Sequence[tuple[float, ...]]
+    readings: Readings, failures: Sequence[tuple[float, ...]]
 ) -> tuple[SourceEntry, ...]:
+    regions = readings.regions or [""] * len(failures)
     return tuple(
         SourceEntry(
             name=source.name,
@@ -85,9 +86,10 @@ def _build_entries(
             baseline=source.baseline,
             reliability=source.reliability,
             failure=failure,
+            region=region,
             invitation="",
         )
-        for source, failure in zip(sources, failures, strict=True)
+        for source, failure, region in zip(readings.sources, failures, regions, strict=True)
     )
 
 
@@ -180,5 +182,7 @@ def _convert_options(
         raise InputError(findings)
     if fields.get("function") == CAPACITY:
         fields.setdefault("confidence", DEFAULT_FLEET_CONFIDENCE)
-    fields.setdefault("window_s", min(_WINDOW_S, fields["every_s"] / 2))
+    window_s = min(_WINDOW_S, fields["every_s"] / 2)
+    # The main committee waits for the regions' windows and their computations.
+    fields.setdefault("window_s", 1.5 * window_s if fields.get("regions") else window_s)
     return fields

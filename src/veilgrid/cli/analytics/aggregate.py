@@ -21,6 +21,7 @@ from veilgrid.cli.analytics._output import (
 )
 from veilgrid.cli.failure import fail_with
 from veilgrid.errors import VeilgridError
+from veilgrid.mpc.session.threshold import describe_integrity
 from veilgrid.report.round_text import describe_noise, format_value, with_unit
 
 _PATH = click.Path(path_type=Path)
@@ -69,7 +70,8 @@ _PATH = click.Path(path_type=Path)
 @click.option(
     "--degree",
     type=int,
-    help="Number of parties that may collude without learning a reading. Default: the maximum.",
+    help="Number of parties that may collude without learning a reading. Default: the most that is "
+    "less than half. Sums and means allow up to two less than --parties.",
 )
 @click.option(
     "--minimum",
@@ -181,12 +183,15 @@ def _print_result(result: AggregateResult, page: Path | None) -> None:
         for entry in result.conduct
     ]
     if result.privacy:
+        rows.append(("method", result.method))
         rows += _privacy_rows(result.privacy)
     if result.regions:
         rows += _region_rows(result.regions)
     rows.append(
         ("parties", describe_committee(result.parties, result.degree, result.seconds, result.bytes))
     )
+    if result.cheaters_detected < result.degree:
+        rows.append(("integrity", describe_integrity(result.cheaters_detected)))
     if page:
         rows.append(("report", str(page)))
     if not result.unit:
@@ -224,6 +229,8 @@ def _privacy_rows(privacy: PrivacyReport) -> list[tuple[str, str]]:
     guarantee = f"epsilon {privacy.epsilon:g}, delta {privacy.delta:g}"
     noise = describe_noise(privacy.noise_sd, privacy.noise_unit)
     rows = [("privacy", f"{guarantee}; {noise}, predicted error {privacy.predicted_error:.2%}")]
+    if privacy.weights == "secret":
+        rows.append(("weights", "reliabilities are secret, and covered by the guarantee"))
     if budget := privacy.budget:
         spent = f"{budget.spent_epsilon:.3g} of {budget.allowed_epsilon:g} spent on {budget.day}"
         repeated = "; this is the stored answer, so nothing was spent" if budget.repeated else ""

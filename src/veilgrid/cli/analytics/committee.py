@@ -31,6 +31,7 @@ from veilgrid.committee.server.scaffold import (
     CommitteePlan,
     create_committee,
 )
+from veilgrid.committee.server.upstream import UPSTREAM_FOLDER
 from veilgrid.deploy.enrolment import BUNDLES_FOLDER
 from veilgrid.deploy.settings import ProcessEntry, read_deployment
 from veilgrid.errors import Finding, InputError
@@ -57,7 +58,11 @@ def committee() -> None:
     type=click.Path(path_type=Path),
     help="Table of sources, with the columns source, tier, lower and upper.",
 )
-@click.option("--function", help=f"Query to compute: {', '.join((*FUNCTIONS, CAPACITY, MARKET))}.")
+@click.option(
+    "--function",
+    help=f"Query to compute: {', '.join((*FUNCTIONS, CAPACITY, MARKET))}, or MODULE:NAME "
+    "of your own.",
+)
 @click.option(
     "--question",
     "questions",
@@ -106,6 +111,23 @@ def committee() -> None:
     help="Delta of the privacy guarantee. Default: 1e-6; less for over 100,000 sources.",
 )
 @click.option(
+    "--noise",
+    type=click.Choice(["committee", "devices", "local"]),
+    help="Who adds the noise: the parties jointly (committee, the default), every source a small "
+    "part (devices), or every source all of it (local).",
+)
+@click.option(
+    "--regions",
+    is_flag=True,
+    help="Create the main committee of a query by regions, whose inputs come from one regional "
+    "committee for each value in the column region.",
+)
+@click.option(
+    "--region",
+    help="Create the committee of this region. It needs the same table, query, number of parties "
+    "and degree as the main committee.",
+)
+@click.option(
     "--learn",
     "learns",
     is_flag=True,
@@ -140,7 +162,7 @@ def committee() -> None:
     "--window",
     type=float,
     help="Seconds after the end of an interval during which readings are accepted. Default: 30, "
-    "or half of --every if that is less.",
+    "or half of --every if that is less; half as much again with --regions.",
 )
 @click.option(
     "--hold",
@@ -169,7 +191,8 @@ def committee() -> None:
 @click.option(
     "--degree",
     type=int,
-    help="Number of parties that may collude without learning a reading. Default: the maximum.",
+    help="Number of parties that may collude without learning a reading. Default: the most that is "
+    "less than half. Sums and means allow up to two less than the number of parties.",
 )
 @click.option(
     "--patience",
@@ -208,6 +231,9 @@ def init(
     rating: float | None,
     epsilon: float | None,
     delta: float | None,
+    noise: str | None,
+    regions: bool,
+    region: str | None,
     learns: bool,
     scenarios: Path | None,
     step: float | None,
@@ -254,6 +280,9 @@ def init(
         "rating": rating,
         "epsilon": epsilon,
         "delta": delta,
+        "noise": noise,
+        "regions": regions or None,
+        "region": region,
         "learn": learns,
         "on-request": on_request,
         "step": step,
@@ -298,15 +327,24 @@ def _print_next_steps(folder: Path, plan: CommitteePlan, processes: list[Process
         click.echo(f"{process.node:<16}{process.role:<13}{process.host}:{process.port}")
     for name, file in split_queries(plan.file).items():
         prefix = f"{name}: " if name else ""
-        schedule = f"{prefix}{file.function} of {len(file.source)} sources every {file.every_s} s"
+        count = len(file.clients() if file.region else file.source)
+        schedule = f"{prefix}{file.function} of {count} sources every {file.every_s} s"
         click.echo(f"{schedule}; readings are accepted for {file.window_s:g} s")
+    file = next(iter(split_queries(plan.file).values()))
+    invited = "party of each regional committee" if file.regions else "source"
     click.echo(
-        f"give each source its own file from {folder / INVITATIONS_FOLDER}; keep them secret"
+        f"give each {invited} its own file from {folder / INVITATIONS_FOLDER}; keep them secret"
     )
+    if file.region:
+        click.echo(
+            f"put each party's invitation from the main committee into {folder / UPSTREAM_FOLDER}"
+        )
     if plan.requests:
         click.echo(f"give each organisation its own file from {folder / BUNDLES_FOLDER}")
     click.echo(f"`veilgrid up {folder}` starts the processes of this host")
-    source = plan.file_names[plan.file.source[0].name]
+    if file.regions:
+        return
+    source = plan.file_names[file.clients()[0].name]
     invitation = folder / INVITATIONS_FOLDER / f"{source}{INVITATION_SUFFIX}"
     click.echo(f"`veilgrid send {shlex.quote(str(invitation))} --value 1.5` sends a reading")
 

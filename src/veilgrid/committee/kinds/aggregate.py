@@ -3,13 +3,13 @@
 from collections.abc import Iterator
 from typing import Final
 
-from veilgrid.analytics.aggregate.program import AggregateQuery
-from veilgrid.analytics.aggregate.query import AggregateSpec, Source
-from veilgrid.analytics.dp.aggregate import NoisyAggregateQuery
-from veilgrid.analytics.local_committee import CommitteeConfig
+from veilgrid.analytics.aggregate.hierarchy import MainRound, group_regions
+from veilgrid.analytics.aggregate.program import AggregateRound
+from veilgrid.analytics.aggregate.query import AggregateSpec, NoiseSpec
+from veilgrid.analytics.aggregate.repeated import AggregateQuery, MainQuery, RegionQuery
 from veilgrid.analytics.query import Query
 from veilgrid.committee.daily_releases import releases_per_day
-from veilgrid.committee.definition import SingleQueryFile
+from veilgrid.committee.definition import NAME, SingleQueryFile
 from veilgrid.committee.kinds.kind import QueryKind
 from veilgrid.errors import Finding, InputError
 from veilgrid.mpc.session.messages import CommitteeTerms
@@ -23,8 +23,15 @@ def _check_aggregate(file: SingleQueryFile, where: str) -> Iterator[Finding]:
     if file.on_request and file.epsilon is not None:
         problem = "is not offered with epsilon: noise is planned for the intervals of a day"
         yield Finding(f"{where}, key on_request", problem, "leave one out")
-    if file.learns and file.epsilon is not None:
-        yield Finding(f"{where}, key learns", "is not offered with epsilon", "leave one out")
+    if file.noise and file.epsilon is None:
+        yield Finding(f"{where}, key noise", "needs epsilon", "add it, or leave noise out")
+    if file.noise == "devices" and file.hold_s:
+        problem = "would use a source's noise for several results"
+        yield Finding(
+            f"{where}, key hold_s", problem, "leave it out, or let the committee add noise"
+        )
+    if file.regions or file.region:
+        yield from _check_regions(file, where)
     if file.learns and file.function in _UNWEIGHTED:
         problem = f"all sources weigh the same in a {file.function}"
         yield Finding(f"{where}, key learns", problem, "ask for weighted-mean or trimmed-mean")
@@ -36,7 +43,34 @@ def _check_aggregate(file: SingleQueryFile, where: str) -> Iterator[Finding]:
             yield Finding(location, finding.problem, finding.advice)
 
 
+def _check_regions(file: SingleQueryFile, where: str) -> Iterator[Finding]:
+    location = f"{where}, key {'region' if file.region else 'regions'}"
+    names = sorted({entry.region for entry in file.source})
+    if file.regions and file.region:
+        yield Finding(location, "is for a regional committee", "leave out regions")
+    if len(names) < 2 or "" in names:
+        advice = "give every source a region in the column region, and have at least two"
+        yield Finding(location, f"finds {len(names) - ('' in names)} regions", advice)
+    elif file.region and file.region not in names:
+        yield Finding(location, f"is {file.region[:40]!r}", f"one of {', '.join(names)}")
+    for name in names:
+        if name and not NAME.fullmatch(name):
+            advice = "at most 40 letters, digits, - and _"
+            yield Finding(location, f"finds the region {name[:80]!r}", advice)
+    if file.on_request:
+        problem = "is not offered with regions, which compute once in every interval"
+        yield Finding(f"{where}, key on_request", problem, "leave it out")
+    if file.regions and file.hold_s:
+        problem = "applies to the regional committees, which hold the readings"
+        yield Finding(f"{where}, key hold_s", problem, "leave it out here")
+
+
 def _build_spec(file: SingleQueryFile) -> AggregateSpec:
+    noise = None
+    if file.epsilon is not None:
+        releases = releases_per_day(max(file.every_s, 1))
+        mode = file.noise or "committee"
+        noise = NoiseSpec(epsilon=file.epsilon, delta=file.delta, releases=releases, mode=mode)
     return AggregateSpec(
         function=file.function,
         level=file.level,
@@ -46,25 +80,45 @@ def _build_spec(file: SingleQueryFile) -> AggregateSpec:
         count_min=file.minimum,
         tracks_reputation=file.learns,
         rating=file.rating,
+        noise=noise,
     )
 
 
 def _build_aggregate_query(file: SingleQueryFile, terms: CommitteeTerms) -> Query:
-    sources = tuple(
-        Source(entry.name, entry.tier, entry.lower, entry.upper, entry.baseline, entry.reliability)
-        for entry in file.source
+    entries = [entry for entry in file.source if entry.party is None]
+    round_ = AggregateRound(
+        spec=_build_spec(file),
+        sources=tuple(entry.to_source() for entry in entries),
+        parties=len(terms.parties),
+        degree=terms.degree,
+        is_regional=bool(file.regions or file.region),
     )
-    if file.epsilon is None:
-        return AggregateQuery(_build_spec(file), sources)
-    committee = CommitteeConfig(parties=len(terms.parties), degree=terms.degree)
-    releases = releases_per_day(file.every_s)
-    return NoisyAggregateQuery(
-        _build_spec(file), sources, committee, file.epsilon, file.delta, releases
-    )
+    if not round_.is_regional:
+        return AggregateQuery(round_)
+    regions = group_regions([entry.region for entry in entries])
+    if file.region:
+        own = next(region for region in regions if region.name == file.region)
+        return RegionQuery(round_, regions, own)
+    expected = MainRound(round_=round_, regions=regions).clients
+    if tuple(entry.name for entry in file.clients()) != expected:
+        problem = "does not list every party of every regional committee"
+        raise InputError([Finding("committee.toml", problem, "create the folder again")])
+    return MainQuery(round_, regions)
 
 
 KIND: Final = QueryKind(
-    ("hold_s", "level", "trim", "rating", "epsilon", "delta", "learns"),
+    (
+        "hold_s",
+        "level",
+        "trim",
+        "rating",
+        "epsilon",
+        "delta",
+        "noise",
+        "learns",
+        "regions",
+        "region",
+    ),
     _check_aggregate,
     _build_aggregate_query,
 )

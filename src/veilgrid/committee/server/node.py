@@ -25,6 +25,7 @@ from veilgrid.committee import coordinator, party
 from veilgrid.committee.config import QueryConfig
 from veilgrid.committee.coordinator import CommitteeCoordinator
 from veilgrid.committee.definition import CAPACITY, MARKET
+from veilgrid.committee.forwarding import SharesComputed, UpstreamResult
 from veilgrid.committee.messages import (
     CoordinatorRecord,
     HeldReadingsExpired,
@@ -65,6 +66,7 @@ from veilgrid.committee.server.source_changes import (
     load_changes,
 )
 from veilgrid.committee.server.source_updates import wait_for_local_change, wait_for_remote_change
+from veilgrid.committee.server.upstream import Forwarder, find_invitation
 from veilgrid.deploy.node.health import StatusRegistry
 from veilgrid.deploy.node.role import nodes_with_role
 from veilgrid.deploy.node.serve import ProtocolSpec, ServeOptions, serve
@@ -116,6 +118,7 @@ class CommitteeProcess:
     startup_timeout_s: float
     out: Path | None = None
     _phase_starts_s: dict[str, list[float]] = field(default_factory=dict)
+    _forwarder: Forwarder | None = None
     _stopped: threading.Event = field(default_factory=threading.Event)
 
     def run(self) -> int:
@@ -163,6 +166,7 @@ class CommitteeProcess:
         )
         api = _create_source_api(settings, queries, changes, timeout_s)
         processes: list[NodeProcess] = []
+        self._start_forwarder(queries, processes)
         options = ServeOptions(
             wait_s=self.startup_timeout_s,
             linger_s=0.0,
@@ -193,6 +197,21 @@ class CommitteeProcess:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _start_forwarder(
+        self, queries: Mapping[str, QueryConfig], processes: Sequence[NodeProcess]
+    ) -> None:
+        """Connect a regional party to the main committee; its list of sources never changes."""
+        settings, config, loop = self.settings, queries.get(""), asyncio.get_running_loop()
+        if config is None or not config.file.region or settings.me.role != "party":
+            return
+
+        def post(result: UpstreamResult) -> None:
+            event = Received(settings.node, QueryEvent("", result))
+            loop.call_soon_threadsafe(processes[0].post, event)
+
+        invitation = find_invitation(settings.deployment_path.parent, config, settings.node)
+        self._forwarder = Forwarder(invitation, config, post)
 
     def _time_round(self, query_name: str, outcome: object) -> None:
         """Measure the phases of a round at the coordinator, from the end of its interval."""
@@ -227,6 +246,8 @@ class CommitteeProcess:
                     self.status_registry.record_result(line, result["time"])
                     if publisher is not None:
                         publisher.publish(line, result)
+            case SharesComputed() if self._forwarder is not None:
+                self._forwarder.submit(outcome)
             case IntervalFailed(_, reason, is_final):
                 _log.warning("%s%s", prefix, f"no result: {reason}" if is_final else reason)
                 if is_final:

@@ -65,6 +65,8 @@ def withholding_reason(result: dict[str, Any]) -> str:
 
     The key ``faults`` lists the failed plausibility checks, not electrical faults.
     """
+    if "region" in result:
+        return "a region forwards only shares to the main committee"
     problems = result.get("electrical_check", {}).get("faults", [])
     return result.get("withheld") or "; ".join(problems)
 
@@ -74,6 +76,8 @@ def summarise_result(result: dict[str, Any]) -> str:
     prefix = f"round {result['round']}"
     if result.get("volume") == 0:
         return f"{prefix}: none of the {result['accepted']} sources trades"
+    if "region" in result:
+        return f"{prefix}: {result['accepted']} readings for the main committee"
     if result["value"] is None:
         return f"{prefix}: withheld: {withholding_reason(result)}"
     count = result["accepted"] + len(result["rejected"])

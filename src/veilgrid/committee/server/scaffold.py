@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from veilgrid.analytics.aggregate.hierarchy import group_regions
 from veilgrid.committee.config import build_query_configs
 from veilgrid.committee.config_checks import check_committee
 from veilgrid.committee.definition import (
@@ -25,6 +26,7 @@ from veilgrid.committee.definition import (
     split_queries,
 )
 from veilgrid.committee.server.invitations import write_invitations
+from veilgrid.committee.server.upstream import UPSTREAM_FOLDER
 from veilgrid.deploy.enrolment import REQUESTS_FOLDER, SigningRequest, read_request, write_bundles
 from veilgrid.deploy.folder_files import (
     PORT_MAX,
@@ -46,13 +48,15 @@ from veilgrid.deploy.settings import (
     check_committee_roles,
 )
 from veilgrid.errors import Finding, InputError
+from veilgrid.files import PRIVATE_FOLDER
 from veilgrid.machine import NodeId
+from veilgrid.mpc.session.threshold import cheaters_detected, describe_integrity
 from veilgrid.pki import VALID_DAYS, Authority, write_private, write_public
 from veilgrid.runtime.audit_log import fresh_signer
 from veilgrid.signature import Signer
 
 COORDINATOR: Final = "coordinator"
-_GITIGNORE: Final = b"keys/\nauthority*/\ninvitations/\nstate/\nbundles/\nfigures/\n"
+_GITIGNORE: Final = b"keys/\nauthority*/\ninvitations/\nupstream/\nstate/\nbundles/\nfigures/\n"
 _HOLD_WARNING: Final = (
     "with --hold the organisations see when a source sends again; without noise, two results "
     "show them the combined change of the sources that did"
@@ -74,7 +78,7 @@ class CommitteePlan:
     requests
         The certificate signing requests of further parties, which have generated their own keys.
     degree
-        The number of parties that may collude; None for the maximum.
+        The number of parties that may collude; None for the most that is less than half.
     timeout_s
         Timeout after which the parties continue without an unresponsive one.
     changing_sources
@@ -105,16 +109,50 @@ def create_committee(folder: Path, plan: CommitteePlan) -> tuple[list[ProcessEnt
         The folder exists and is not empty, or cannot be written.
     """
     requests = [read_request(path) for path in plan.requests]
+    plan = _prepare_regions(plan, _count_parties(plan, requests))
     warnings = _validate_plan(plan, requests)
     return create_folder(
         folder, lambda temporary, destination: _write_files(temporary, plan, requests, destination)
     ), warnings
 
 
+def _count_parties(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> int:
+    roles = [process.entry.role for request in requests for process in request.processes]
+    return plan.parties + roles.count("party")
+
+
+def _prepare_regions(plan: CommitteePlan, party_count: int) -> CommitteePlan:
+    """Fix the sources, which all committees must share, and invite the regions' parties."""
+    file = plan.file
+    if isinstance(file, MultiQueryFile) or not (file.regions or file.region):
+        return plan
+    regions = group_regions([entry.region for entry in file.source]) if file.regions else ()
+    parties = [
+        SourceEntry(
+            name=region.client(party),
+            tier="aggregator",
+            lower=0.0,
+            upper=0.0,
+            region=region.name,
+            party=party,
+            invitation="",
+        )
+        for region in regions
+        for party in range(1, party_count + 1)
+    ]
+    file_names = {entry.name: entry.name.replace("/", ".") for entry in parties}
+    return replace(
+        plan,
+        file=msgspec.structs.replace(file, source=(*file.source, *parties)),
+        file_names={**plan.file_names, **file_names},
+        changing_sources=False,
+    )
+
+
 def _validate_plan(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> list[str]:
     """Reject invalid settings, and return warnings about the valid ones."""
     remote_processes = [process.entry for request in requests for process in request.processes]
-    count = plan.parties + len([process for process in remote_processes if process.role == "party"])
+    count = _count_parties(plan, requests)
     findings = list(check_committee_roles({"party": count, "coordinator": 1}, "--parties"))
     findings += [
         Finding(
@@ -129,12 +167,10 @@ def _validate_plan(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> l
         for name in sorted(set(names))
         if names.count(name) > 1
     ]
-    degree_max = (count - 1) // 2
-    if plan.degree is not None and degree_max and not 1 <= plan.degree <= degree_max:
+    if plan.degree is not None and count >= 3 and not 1 <= plan.degree <= count - 2:
         problem = f"is {plan.degree} with {count} parties"
-        findings.append(
-            Finding("--degree", problem, f"1 … {degree_max}, less than half of the parties")
-        )
+        advice = f"1 … {count - 2}, so that a wrong share is detected"
+        findings.append(Finding("--degree", problem, advice))
     if not 1 <= plan.timeout_s <= 3600:
         findings.append(Finding("--patience", f"is {plan.timeout_s:g}", "1 … 3600 seconds"))
     if not 0 < plan.valid_days <= 3650:
@@ -148,12 +184,13 @@ def _validate_plan(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> l
         findings += map(_as_option, error.findings)
     if findings:
         raise InputError(findings)
+    degree = _degree(plan, count)
     party_names = [NodeId(f"party-{number}") for number in range(count)]
     # Building the queries reports unusable bounds or noise here instead of on every host.
-    configs = build_query_configs(
-        plan.name, split_queries(plan.file), party_names, plan.degree or degree_max
-    )
-    return [
+    configs = build_query_configs(plan.name, split_queries(plan.file), party_names, degree)
+    detected = cheaters_detected(count, degree)
+    limits = [f"warning: {describe_integrity(detected)}"] if detected < degree else []
+    return limits + [
         f"{name}: {warning}" if name else warning
         for name, query in configs.items()
         for warning in (*query.query.warnings, *([_HOLD_WARNING] if query.file.hold_s else []))
@@ -196,7 +233,8 @@ def _write_files(
         write_public(folder / REQUESTS_FOLDER / path.name, path.read_bytes())
     processes = local + [process.entry for request in requests for process in request.processes]
     keys.certify(requests, plan.valid_days)
-    signers = {source.name: fresh_signer() for source in plan.file.source}
+    clients = plan.file.source if isinstance(plan.file, MultiQueryFile) else plan.file.clients()
+    signers = {source.name: fresh_signer() for source in clients}
     committee_text = format_committee_file(plan.file, signers)
     write_public(folder / QUERIES_FILE, committee_text)
     write_new(folder / DEPLOYMENT_FILE, _format_deployment_file(plan, processes, committee_text))
@@ -208,6 +246,8 @@ def _write_files(
         )
         write_new(folder / "nodes" / f"{process.node}.toml", node_text(file))
     write_invitations(folder, signers, plan.file_names)
+    if isinstance(plan.file, SingleQueryFile) and plan.file.region:
+        (folder / UPSTREAM_FOLDER).mkdir(mode=PRIVATE_FOLDER)
     write_private(folder / ".gitignore", _GITIGNORE)
     write_services(folder, [process.node for process in local], destination)
     if requests:
@@ -234,7 +274,7 @@ def format_committee_file(
     else:
         lines += _format_table(file, omitted=("format", "source"))
     for source in file.source:
-        key = signers[source.name].verify_key.hex()
+        key = signers[source.name].verify_key.hex() if source.name in signers else ""
         lines += ["", "[[source]]", *_format_table(msgspec.structs.replace(source, invitation=key))]
     return "\n".join([*lines, ""]).encode()
 
@@ -246,7 +286,7 @@ def _format_table(
     return [
         f"{name} = {json.dumps(value, ensure_ascii=False)}"
         for name, value in settings
-        if value not in (None, (), "") and name not in omitted
+        if (value not in (None, (), "") or name == "invitation") and name not in omitted
     ]
 
 

@@ -77,6 +77,7 @@ def _agreed_digests(
 ) -> dict[str, bytes]:
     """Return the digest of each submission that enough parties hold."""
     agreed: dict[str, bytes] = {}
+    quorum = max(mpc.n - mpc.degree, mpc.degree + 1)  # At least one holder is honest.
     tables = _roster_tables(rosters)
     for row, name in enumerate(names):
         counts: dict[bytes, int] = {}
@@ -84,7 +85,7 @@ def _agreed_digests(
             digest = table[row, :4].tobytes()
             if any(digest):
                 counts[digest] = counts.get(digest, 0) + 1
-        with_quorum = [digest for digest, count in counts.items() if count >= mpc.n - mpc.degree]
+        with_quorum = [digest for digest, count in counts.items() if count >= quorum]
         if len(with_quorum) == 1:
             agreed[name] = with_quorum[0]
         else:

@@ -38,6 +38,7 @@ from veilgrid.mpc.field.lagrange import key_sets
 from veilgrid.mpc.inputs._batch_kernels import column_sums, project
 from veilgrid.mpc.inputs._rows import INVALID, UNCHECKED, VALID, SubmissionTable
 from veilgrid.mpc.inputs.agreement import agree_on_submissions
+from veilgrid.mpc.inputs.bit_proofs import ProofShape, challenge_of, proof_shape, verify_proofs
 from veilgrid.mpc.inputs.client import EnrolledClient, Mailbox
 from veilgrid.mpc.inputs.layout import (
     Integers,
@@ -47,6 +48,7 @@ from veilgrid.mpc.inputs.layout import (
     OneHot,
     ScaledOneHot,
     Spike,
+    Unchecked,
 )
 from veilgrid.mpc.prss import Stream
 from veilgrid.mpc.rounds import MpcCoroutine, Round
@@ -105,10 +107,12 @@ class BulkMailbox(Mailbox):
             fallback is None or bool(layout.is_valid(fallback).all()), "fallbacks are valid inputs"
         )
         self.layout, self.fallback = layout, fallback
-        self._size, self._label = layout.size, f"bits {layout.size}"
+        self.proof_shape = proof_shape(layout, n, degree)
+        self._size = self.proof_shape.size
+        self._label = f"bits {self._size}"
         self.received = SubmissionTable(
             self,
-            layout.size,
+            self._size,
             payload_length=self.payload_length,
             signature_length=self.signature_length,
         )
@@ -144,6 +148,14 @@ class BulkMailbox(Mailbox):
         names = self.names
         is_agreed = yield from _agree_on_clients(mpc, self, names, flags)
         return is_agreed, *_shares(self.received, is_agreed)
+
+    def challenges(self, rows: Integers) -> list[tuple[Integers, bytes]]:
+        """Return the positions in ``rows`` and the challenge of each of their messages."""
+        names = self.names
+        return [
+            (np.array([position]), challenge_of(self.received[names[row]].submission))
+            for position, row in enumerate(rows.tolist())
+        ]
 
     @property
     def payload_length(self) -> int:
@@ -198,7 +210,7 @@ class BulkBatch:
     mpc
         The engine, or its cleartext counterpart.
     data : (client, element, 2)
-        This party's shares.
+        This party's shares. Without an honest majority, each input is followed by its proof.
     is_counted, uses_fallback : (client,)
         Whether a client's own input counts, and whether its fallback is used instead.
     flags
@@ -342,6 +354,7 @@ class Inputs(Protocol):
     layout: Layout
     fallback: Integers | None
     progress: ProgressCallback
+    proof_shape: ProofShape
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -352,6 +365,10 @@ class Inputs(Protocol):
         self, mpc: Engine, flags: dict[str, str]
     ) -> MpcCoroutine[tuple[Mask, UInt64Array | BlockwiseShares, UInt64Array]]:
         """Return the agreed clients, their input shares and pads; exclusions go to ``flags``."""
+        ...
+
+    def challenges(self, rows: Integers, /) -> list[tuple[Integers, bytes]]:
+        """Return the positions in ``rows`` and the challenge of each of their messages."""
         ...
 
 
@@ -365,7 +382,7 @@ def receive_batch(mpc: Engine, mailbox: Inputs, count_min: int = 1) -> MpcCorout
     if isinstance(mailbox, BulkMailbox) and isinstance(data, np.ndarray):
         valid = yield from _validate_new(mpc, mailbox, data, is_agreed)
     else:
-        valid = yield from _validate(mpc, mailbox.layout, data, is_agreed, mailbox.progress)
+        valid = yield from _validate(mpc, mailbox, np.arange(len(names)), data, is_agreed)
     mailbox.progress("computing")
     for row in np.flatnonzero(is_agreed & ~valid):
         flags[names[row]] = "invalid"
@@ -427,21 +444,43 @@ def _validate_new(
         new = np.flatnonzero(is_agreed & (rows.validity_before == UNCHECKED))
         valid: Mask = is_agreed & (rows.validity_before == VALID)
         if len(new):
-            valid[new] = yield from _validate(
-                mpc, mailbox.layout.for_rows(new), data[new], is_agreed[new]
-            )
+            valid[new] = yield from _validate(mpc, mailbox, new, data[new], is_agreed[new])
     else:
-        valid = yield from _validate(mpc, mailbox.layout, data, is_agreed, mailbox.progress)
+        valid = yield from _validate(mpc, mailbox, np.arange(len(data)), data, is_agreed)
     rows.validity_after[is_agreed] = np.where(valid[is_agreed], VALID, INVALID)
     return valid
 
 
 def _validate(
     mpc: Engine,
+    mailbox: Inputs,
+    clients: Integers,
+    data: UInt64Array | BlockwiseShares,
+    is_agreed: Mask,
+) -> MpcCoroutine[Mask]:
+    """Return which of some clients' inputs are valid; ``data`` holds the shares of just these."""
+    layout = mailbox.layout
+    if all(isinstance(part, Unchecked) for part in layout.parts):
+        return is_agreed
+    if not mailbox.proof_shape.bit_count:
+        layout = layout.for_rows(clients)
+        return (yield from _validate_by_products(mpc, layout, data, is_agreed, mailbox.progress))
+    valid = np.zeros(len(clients), bool)
+    for rows, _, block in _split_blocks(layout, data):
+        selected = np.flatnonzero(is_agreed[rows])
+        messages = mailbox.challenges(clients[rows[selected]])
+        valid[rows[selected]] = yield from verify_proofs(
+            mpc, block[selected], mailbox.proof_shape, messages
+        )
+    return valid
+
+
+def _validate_by_products(
+    mpc: Engine,
     layout: Layout,
     data: UInt64Array | BlockwiseShares,
     is_agreed: Mask,
-    progress: ProgressCallback = no_progress,
+    progress: ProgressCallback,
 ) -> MpcCoroutine[Mask]:
     """Return which inputs are valid, opening one number if all are and one per client if not.
 
@@ -526,7 +565,7 @@ class _Factors:
     """Preallocated operands of every client's products, of shape (client, product, 2)."""
 
     def __init__(self, count: int, layout: Layout) -> None:
-        widths = {Number: 0, ScaledOneHot: 1, OneHot: 1, Spike: 2}
+        widths = {Unchecked: 0, ScaledOneHot: 1, OneHot: 1, Spike: 2}
         width = sum(
             layout.size_of(part) if isinstance(part, Number) else widths[type(part)]
             for part in layout.parts
@@ -572,6 +611,8 @@ def _validity_terms(
     factors = _Factors(count, layout)
     linear_terms = PRIME_FIELD.zeros(count)
     for part in layout.parts:
+        if isinstance(part, Unchecked):
+            continue
         start, size = layout.start(part.name), layout.size_of(part)
         coefficients = PRIME_FIELD.from_words(stream.words(2 * size))
         if isinstance(part, Number):

@@ -40,6 +40,9 @@ from veilgrid.signature import SupportsSigning, verify
 DOMAIN: Final = "mpc/1/submission"
 _SEED_LENGTH: Final = 16
 
+InputVector = Sequence[int] | npt.NDArray[np.int64] | UInt64Array
+"""An input as integers, or as field elements (element, 2)."""
+
 
 @dataclass(frozen=True, slots=True)
 class EnrolledClient:
@@ -93,7 +96,7 @@ def digest_of(submission: Submission) -> bytes:
 def submit(
     session: bytes,
     client: str,
-    bits: Sequence[int] | npt.NDArray[np.int64],
+    bits: InputVector,
     *,
     degree: int,
     encryption_keys: Sequence[bytes],
@@ -199,7 +202,7 @@ def remove_pads_of_each(
 def submit_with_seeds(
     session: bytes,
     client: str,
-    bits: Sequence[int] | npt.NDArray[np.int64],
+    bits: InputVector,
     *,
     degree: int,
     encryption_keys: Sequence[bytes],
@@ -226,7 +229,7 @@ class LaterInput(NamedTuple):
     """A later input of a client, whose seeds derive from those of its ``first`` submission."""
 
     client: str
-    bits: Sequence[int] | npt.NDArray[np.int64]
+    bits: InputVector
     first: Seeds
     signer: SupportsSigning
 
@@ -247,14 +250,18 @@ def submit_each(session: bytes, inputs: Sequence[LaterInput]) -> list[Submission
     ]
 
 
-def _corrections(
-    seeds: Sequence[Seeds], inputs: Sequence[Sequence[int] | npt.NDArray[np.int64]]
-) -> list[bytes]:
+def as_elements(values: InputVector) -> UInt64Array:
+    """Return an input as field elements (element, 2)."""
+    if not isinstance(values, np.ndarray):
+        return encode(values)
+    if values.ndim == 2:
+        return values.astype(np.uint64, copy=False)
+    return encode_words(values.astype(np.int64, copy=False))
+
+
+def _corrections(seeds: Sequence[Seeds], inputs: Sequence[InputVector]) -> list[bytes]:
     """Return each client's input minus its expanded seeds."""
-    parts = [
-        encode_words(values) if isinstance(values, np.ndarray) else encode(values)
-        for values in inputs
-    ]
+    parts = [as_elements(values) for values in inputs]
     counts = [len(part) for part in parts]
     differences = PRIME_FIELD.subtract(np.concatenate(parts), words_of_each(seeds, counts))
     data = bytes_of(PRIME_FIELD.from_words(PRIME_FIELD.flat(differences)))
@@ -383,7 +390,7 @@ class Mailbox:
         return digest_of(submission) if is_authentic else None
 
     def accept_from_quorum(self, submission: Submission) -> str:
-        """Store a submission that ``n - degree`` parties hold; return any rejection reason."""
+        """Store a submission that a quorum of parties holds; return any rejection reason."""
         return self.accept(submission)
 
     def size(self, client: str) -> int:

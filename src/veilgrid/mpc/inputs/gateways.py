@@ -12,7 +12,6 @@ private output.
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cached_property
 from typing import Final
 from weakref import WeakValueDictionary
 
@@ -22,6 +21,7 @@ from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field.fields import UInt64Array, words_of
 from veilgrid.mpc.inputs.agreement import agree_on_submissions
 from veilgrid.mpc.inputs.batch import BlockwiseShares, Mask, ProgressCallback, no_progress
+from veilgrid.mpc.inputs.bit_proofs import challenge_of, proof_shape
 from veilgrid.mpc.inputs.client import EnrolledClient, Mailbox
 from veilgrid.mpc.inputs.layout import Integers, Layout
 from veilgrid.mpc.messages import Submission
@@ -100,12 +100,10 @@ class GatewayMailbox(Mailbox):
     ) -> None:
         super().__init__(party, n, degree, session, clients, decryption_key)
         self.names, self.layout, self.rows = names, layout, rows
+        self.proof_shape = proof_shape(layout, n, degree)
+        self._size = self.proof_shape.size
         self.progress: ProgressCallback = no_progress
         self._cache_entries: list[_VerifiedMessage] = []
-
-    @cached_property
-    def _size(self) -> int:
-        return self.layout.size
 
     def size(self, client: str) -> int:
         """Return how many elements a gateway sends."""
@@ -157,6 +155,15 @@ class GatewayMailbox(Mailbox):
         for row in np.flatnonzero(~is_agreed):
             flags[self.names[row]] = reasons.get(int(row), "missing")
         return is_agreed, data, pads
+
+    def challenges(self, rows: Integers) -> list[tuple[Integers, bytes]]:
+        """Return the positions in ``rows`` and the challenge of each gateway that carries some."""
+        positions = {name: np.flatnonzero(np.isin(rows, own)) for name, own in self.rows.items()}
+        return [
+            (carried, challenge_of(self.received[name].submission))
+            for name, carried in positions.items()
+            if len(carried)
+        ]
 
     def _shares(self, gateway: str) -> UInt64Array:
         """Return shares of a gateway's inputs, followed by each client's one-time pad [mpc 7.9]."""

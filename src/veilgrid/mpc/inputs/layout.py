@@ -13,6 +13,7 @@ import numpy as np
 import numpy.typing as npt
 
 from veilgrid.errors import Finding, InputError, invariant
+from veilgrid.mpc.field.fields import BOUND_MAX
 
 Integers = npt.NDArray[np.int64]
 
@@ -117,6 +118,14 @@ class ScaledOneHot:
     quantity: str
 
 
+@dataclass(frozen=True, slots=True)
+class Unchecked:
+    """Arbitrary field elements, which the program must check itself before it uses them."""
+
+    name: str
+    size: int
+
+
 @dataclass(frozen=True, slots=True, eq=False)
 class LinearEquation:
     """A public linear equation between the parts of an input.
@@ -134,7 +143,7 @@ class LinearEquation:
     constant: int | Integers = 0
 
 
-LayoutPart = Number | OneHot | Spike | ScaledOneHot
+LayoutPart = Number | OneHot | Spike | ScaledOneHot | Unchecked
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -193,6 +202,8 @@ class Layout:
         part = self.part(name)
         if isinstance(part, Number):
             return part.bound
+        if isinstance(part, Unchecked):
+            return BOUND_MAX
         return 1 if isinstance(part, OneHot) else self.bound(part.quantity)
 
     def encode(
@@ -253,6 +264,8 @@ class Layout:
         """Return which cleartext inputs are valid; this is the reference for the secure check."""
         valid = np.ones(len(inputs), bool)
         for part in self.parts:
+            if isinstance(part, Unchecked):
+                continue
             block = self.block(inputs, part.name)
             if isinstance(part, Number):
                 valid &= ((block == 0) | (block == 1)).all(axis=1)

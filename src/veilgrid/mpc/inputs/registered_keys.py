@@ -4,8 +4,8 @@ A client registers once, for example each morning: it encrypts a master seed for
 degree`` parties and a MAC key for each party, and signs them. A submission then consists of the
 correction (the input minus the expanded seeds), commitments to seeds derived from the master seeds
 and the session, and one MAC per party. No party can forge the MAC for another, but a MAC proves
-nothing to third parties. A submission therefore counts once ``n - degree`` parties hold it, at
-least one of which is honest and has verified its own MAC.
+nothing to third parties. A submission therefore counts once more than ``degree`` parties hold it,
+at least one of which is honest and has verified its own MAC.
 """
 
 import hashlib
@@ -18,7 +18,6 @@ import msgspec
 from nacl.exceptions import CryptoError
 from nacl.public import PrivateKey, PublicKey, SealedBox
 
-from veilgrid.errors import invariant
 from veilgrid.mpc.field.fields import PRIME_FIELD, bytes_of, encode
 from veilgrid.mpc.field.lagrange import key_sets
 from veilgrid.mpc.inputs.batch import BulkMailbox
@@ -103,14 +102,13 @@ def register(
     client
         The client's name.
     degree
-        Degree of the sharing; fewer than half of the parties may be corrupt.
+        Degree of the sharing.
     encryption_keys
         Public encryption key of each party, in order.
     signer, randomness
         The client's signing key, and the source of the new keys.
     """
     n = len(encryption_keys)
-    invariant(2 * degree < n, "registered keys need an honest majority")
     master_seeds = {
         members: randomness.random_bytes(_SEED_LENGTH) for members in key_sets(n, degree)
     }
@@ -150,7 +148,7 @@ def admit(
         This party's number, the number of parties, the degree, and this party's decryption key.
     """
     party_sets = [members for members in key_sets(n, degree) if party in members]
-    if registration.scope != scope or len(registration.ciphertexts) != n or 2 * degree >= n:
+    if registration.scope != scope or len(registration.ciphertexts) != n:
         return None
     payload = _statement(registration)
     if not verify(enrolled.verify_key, DOMAIN, payload, registration.signature):
@@ -244,10 +242,9 @@ class KeyedMailbox(BulkMailbox):
         keys: Mapping[str, PartyKeys],
         fallback: Integers | None = None,
     ) -> None:
-        invariant(2 * degree < n, "registered keys need an honest majority")
         super().__init__(party, n, degree, session, clients, decryption_key, layout, fallback)
         self._keys = keys
-        self._label = f"keyed {layout.size}"
+        self._label = f"keyed {self._size}"
         self._sets = key_sets(n, degree)
 
     @property
@@ -269,7 +266,7 @@ class KeyedMailbox(BulkMailbox):
         return self._store(submission, keys)
 
     def accept_from_quorum(self, submission: Submission) -> str:
-        """Store a submission that ``n - degree`` parties hold, even if this party's MAC fails.
+        """Store a submission that a quorum of parties holds, even if this party's MAC fails.
 
         One of them is honest and has verified its own MAC, so the client did send it. Other holders
         then send this party the seeds that it lacks [mpc 7.5].

@@ -170,23 +170,18 @@ class CommitteeTerms:
         The degree of the sharing when all members take part.
     degree_min
         The lowest degree at which a round may run. By default the degree is never lowered.
-    is_linear
-        Whether the program has no multiplications and inputs are not validated, which allows a
-        degree of up to two thirds of the parties.
     """
 
     committee: bytes
     parties: tuple[NodeId, ...]
     degree: int
     degree_min: int | None = None
-    is_linear: bool = False
 
     def degree_of(self, count: int) -> int:
         """Return the degree of a round with ``count`` members."""
-        largest = (
-            threshold.linear_degree(count) if self.is_linear else threshold.product_degree(count)
-        )
-        return self.degree if count == len(self.parties) else min(self.degree, largest)
+        if threshold.has_honest_majority(len(self.parties), self.degree):
+            return min(self.degree, threshold.product_degree(count))
+        return min(self.degree, count - 2)  # One share is redundant, so a wrong one is detected.
 
     def is_possible(self, count: int) -> bool:
         """Return whether a round may run with ``count`` members."""

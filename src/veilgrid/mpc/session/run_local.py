@@ -15,13 +15,21 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 import msgspec
-import numpy as np
 
 from veilgrid.errors import Finding, InputError, RunAborted
 from veilgrid.machine import Machine, NodeId
 from veilgrid.mpc import Program
+from veilgrid.mpc.field.fields import UInt64Array, words_of
 from veilgrid.mpc.inputs.batch import ProgressCallback, no_progress
-from veilgrid.mpc.inputs.client import EnrolledClient, Mailbox, Seeds, submit_with_seeds
+from veilgrid.mpc.inputs.bit_proofs import ProofShape, append_proofs
+from veilgrid.mpc.inputs.client import (
+    EnrolledClient,
+    InputVector,
+    Mailbox,
+    Seeds,
+    as_elements,
+    submit_with_seeds,
+)
 from veilgrid.mpc.inputs.gateways import GatewayMailbox
 from veilgrid.mpc.inputs.layout import Integers
 from veilgrid.mpc.messages import Submission
@@ -55,7 +63,7 @@ PROCESSES: Final = "processes with mutual TLS on this machine"
 
 RoundCoordinatorRecord = RoundCalled | RoundConcluded
 
-Input = Sequence[int] | Integers | Callable[[], Integers]
+Input = InputVector | Callable[[], Integers]
 """A client's input as elements, or a function that encodes it when it is needed."""
 
 
@@ -105,11 +113,14 @@ class NamedProgram:
         The query, which can be any value that msgspec can encode.
     mailbox_of
         Returns the mailbox factory, given the query.
+    proof
+        What the clients prove about their inputs, if the parties have no honest majority.
     """
 
     function: Callable[[Any, Mailbox], Program]
     query: Any
     mailbox_of: Callable[[Any], Callable[..., Mailbox]]
+    proof: ProofShape | None = None
 
     def __call__(self, mailbox: Mailbox) -> Program:
         """Return the program of one party."""
@@ -311,8 +322,7 @@ def _result(results: Sequence[ProcessResult], seconds: float, mode: str) -> Secu
 
 
 def _terms(committee: Committee) -> CommitteeTerms:
-    is_linear = 2 * committee.degree >= committee.count
-    return CommitteeTerms(committee.session, committee.names, committee.degree, is_linear=is_linear)
+    return CommitteeTerms(committee.session, committee.names, committee.degree)
 
 
 def _client_signer(master: bytes, client: str) -> Signer:
@@ -343,6 +353,7 @@ class SimulatedClients:
     inputs: Mapping[str, Input | None] = field(repr=False)
     encryption_keys: Sequence[bytes]
     randomness: Randomness
+    proof: ProofShape | None = None
     seeds: dict[str, Seeds] = field(default_factory=dict)
     seconds: float = 0.0
 
@@ -354,7 +365,7 @@ class SimulatedClients:
                 submission, self.seeds[client] = submit_with_seeds(
                     session,
                     client,
-                    numbers() if callable(numbers) else numbers,
+                    self._prepare(numbers),
                     degree=call.degree,
                     encryption_keys=[
                         self.encryption_keys[party_index - 1] for party_index in call.members
@@ -365,6 +376,13 @@ class SimulatedClients:
                 submissions.append(submission)
         self.seconds += time.perf_counter() - started_s
         return submissions
+
+    def _prepare(self, numbers: Input) -> UInt64Array:
+        """Return a client's elements, with a fresh proof if the parties need one."""
+        elements = as_elements(numbers() if callable(numbers) else numbers)
+        if self.proof is None or not self.proof.bit_count:
+            return elements
+        return append_proofs(elements, self.proof, self.randomness)
 
 
 def _silent(clients: Iterable[str], inputs: Mapping[str, Input | None]) -> list[str]:
@@ -389,7 +407,11 @@ def _build_machines(
     clients = _enrolled(master, names)
     public_keys = [bytes(private_key.public_key) for private_key in private_keys]
     simulated = SimulatedClients(
-        master, {name: inputs.get(name) for name in names}, public_keys, committee.randomness
+        master,
+        {name: inputs.get(name) for name in names},
+        public_keys,
+        committee.randomness,
+        task.proof,
     )
     factory = task.mailboxes()
 
@@ -459,7 +481,7 @@ class RoundCoordinatorArguments(msgspec.Struct, frozen=True):
     master
         The secret from which all clients' signing keys are derived.
     inputs
-        Each client's input as packed 64-bit integers, or None if it submits nothing.
+        Each client's input as packed field elements, or None if it submits nothing.
     """
 
     terms: CommitteeTerms
@@ -467,6 +489,7 @@ class RoundCoordinatorArguments(msgspec.Struct, frozen=True):
     inputs: dict[str, bytes | None]
     encryption_keys: list[bytes] = msgspec.field(name="box_keys")
     timing: RoundTimeouts
+    proof: ProofShape | None = None
 
 
 def build_member(
@@ -516,10 +539,12 @@ def build_coordinator(
     """Build the coordinator with all clients. The process supervisor calls this factory."""
     terms = arguments.terms
     inputs = {
-        name: None if data is None else np.frombuffer(data, np.int64)
+        name: None if data is None else words_of(data).reshape(-1, 2)
         for name, data in arguments.inputs.items()
     }
-    clients = SimulatedClients(arguments.master, inputs, arguments.encryption_keys, randomness)
+    clients = SimulatedClients(
+        arguments.master, inputs, arguments.encryption_keys, randomness, arguments.proof
+    )
     return RoundCoordinator(
         me,
         terms,
@@ -568,7 +593,7 @@ def round_specs(
     encoded = {
         client: None
         if value is None
-        else np.asarray(value() if callable(value) else value, np.int64).tobytes()
+        else as_elements(value() if callable(value) else value).tobytes()
         for client, value in client_inputs.items()
     }
     public_keys = [bytes(private_key.public_key) for private_key in private_keys]
@@ -578,7 +603,9 @@ def round_specs(
         factory="veilgrid.mpc.session.run_local:build_coordinator",
         messages="veilgrid.mpc.session.messages:Message",
         records="veilgrid.mpc.session.run_local:RoundCoordinatorRecord",
-        arguments=RoundCoordinatorArguments(terms, master, encoded, public_keys, timeouts),
+        arguments=RoundCoordinatorArguments(
+            terms, master, encoded, public_keys, timeouts, task.proof
+        ),
     )
     return [*specs, coordinator]
 

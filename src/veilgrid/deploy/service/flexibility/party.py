@@ -31,6 +31,7 @@ from veilgrid.machine import Computed, Effect, NodeId, Received, Send, TimerFire
 from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Submission
 from veilgrid.mpc.field.fields import UInt64Array
 from veilgrid.mpc.inputs.batch import ProgressCallback, no_progress, receive_batch
+from veilgrid.mpc.inputs.bit_proofs import ProofShape
 from veilgrid.mpc.inputs.layout import Integers, Layout
 from veilgrid.mpc.rounds import Round
 from veilgrid.sealed.iteration.inputs import input_shares
@@ -46,6 +47,7 @@ class _AgreedInputs:
 
     def __init__(self, mailbox: Mailbox, layout: Layout) -> None:
         self.mailbox, self.layout = mailbox, layout
+        self.proof_shape = ProofShape(layout.size, 0)
         self.fallback: Integers | None = None
         self.progress: ProgressCallback = no_progress
 
@@ -64,6 +66,9 @@ class _AgreedInputs:
                 shares[row] = input_shares(mpc, self.mailbox, name, 1).data
         is_agreed = np.array([name not in flags for name in self.names])
         return is_agreed, shares, np.zeros((len(self.names), 2), np.uint64)
+
+    def challenges(self, _rows: Integers) -> list[tuple[Integers, bytes]]:
+        return []  # A community's parties have an honest majority, so its inputs carry no proofs.
 
 
 class _FlexibilitySlot(PlanSlot):

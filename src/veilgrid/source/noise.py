@@ -1,23 +1,18 @@
-"""Samplers for integer noise that use no floating-point arithmetic [analytics 7.2].
+"""Integer noise that a source adds, sampled in pure Python without floating point [analytics 7.2].
 
 The discrete Gaussian is sampled exactly by rejection. Poisson variates, and hence Skellam noise,
 are sampled by comparing 128 random bits with an integer table of the distribution function; the
 statistical distance from the exact distribution is below ``2**-110``.
 """
 
-from collections.abc import Sequence
+from bisect import bisect_right
 from fractions import Fraction
 from functools import cache
 from math import isqrt
 from typing import Final
 
-import numpy as np
-import numpy.typing as npt
-
-from veilgrid.errors import Finding, InputError, invariant
+from veilgrid.errors import Finding, InputError
 from veilgrid.secret import Randomness
-
-Integers = npt.NDArray[np.int64]
 
 TABLE_BITS: Final = 128
 VARIANCE_MAX: Final = 4_000_000
@@ -145,59 +140,25 @@ def poisson_cdf_table(mean: Fraction) -> tuple[int, tuple[int, ...]]:
     return mode - len(below), tuple(thresholds)
 
 
-def sample_from_table(
-    randomness: Randomness, lowest: int, thresholds: Sequence[int], bits: int, count: int
-) -> Integers:
-    """Sample by inverting a tabulated cumulative distribution function.
-
-    Parameters
-    ----------
-    randomness
-        The source of random bytes.
-    lowest
-        The value of a sample whose random number is below the first threshold.
-    thresholds : rising, 0..2**bits
-        Probability up to each value times ``2**bits``.
-    bits : at least 64
-        The length of the uniform random numbers.
-    count
-        The number of independent samples.
-    """
-    invariant(bits >= 64, "a first comparison takes 64 bits")
-    high_words = [min(limit >> (bits - 64), 2**64 - 1) for limit in thresholds]
-    table = np.array(high_words, np.uint64)
-    words = np.frombuffer(randomness.random_bytes(8 * count), "<u8")
-    first = np.searchsorted(table, words, side="left")
-    last = np.searchsorted(table, words, side="right")
-    indices: Integers = last.astype(np.int64)
-    for index in np.flatnonzero(first != last).tolist():
-        low_bits = int.from_bytes(randomness.random_bytes(-(-(bits - 64) // 8)), "little")
-        draw = (int(words[index]) << (bits - 64)) | (low_bits & ((1 << (bits - 64)) - 1))
-        indices[index] = int(first[index]) + sum(
-            thresholds[k] <= draw for k in range(int(first[index]), int(last[index]))
-        )
-    return np.asarray(np.minimum(indices, len(thresholds) - 1) + lowest, np.int64)
-
-
-def skellam(randomness: Randomness, variance: Fraction, count: int) -> Integers:
+def skellam(randomness: Randomness, variance: Fraction, count: int) -> list[int]:
     """Draw Skellam noise: the difference of two Poisson numbers.
 
     Sums of independent Skellam draws are Skellam again, with the sum of the variances; that is why
     noise made of shares is of this kind.
-
-    Parameters
-    ----------
-    randomness
-        The source of random bytes.
-    variance : 0..4e6
-        The variance, as a fraction.
-    count
-        The number of independent samples.
-
-    Returns
-    -------
-    (sample,)
     """
-    lowest, thresholds = poisson_cdf_table(variance / 2)
-    samples = sample_from_table(randomness, lowest, thresholds, TABLE_BITS, 2 * count)
-    return np.asarray(samples[:count] - samples[count:], np.int64)
+    _, thresholds = poisson_cdf_table(variance / 2)
+    bits = RandomBits(randomness)
+    draws = [bisect_right(thresholds, bits.bits(TABLE_BITS)) for _ in range(2 * count)]
+    return [first - second for first, second in zip(draws[:count], draws[count:], strict=True)]
+
+
+def sample_noise(
+    randomness: Randomness, kind: str, variance: Fraction, bound: int, count: int
+) -> list[int]:
+    """Draw ``gaussian`` or ``skellam`` noise, drawing again where it exceeds ``bound``."""
+    sample = discrete_gaussian if kind == "gaussian" else skellam
+    draws: list[int] = []
+    while len(draws) < count:
+        fresh = sample(randomness, variance, count - len(draws))
+        draws += [draw for draw in fresh if abs(draw) <= bound]
+    return draws
