@@ -13,9 +13,11 @@ from veilgrid import _kernel_cache
 if TYPE_CHECKING:
     from veilgrid.analytics.api.aggregate import aggregate
     from veilgrid.analytics.api.capacity import capacity
+    from veilgrid.analytics.api.custom import CustomResult, run_query
     from veilgrid.analytics.api.market import clear_market
     from veilgrid.analytics.api.observer import Observer
     from veilgrid.analytics.api.results import AggregateResult, CapacityResult, MarketResult
+    from veilgrid.analytics.custom import private_query
     from veilgrid.backtesting.replay import backtest
     from veilgrid.backtesting.result import Backtest
     from veilgrid.billing.run import bill
@@ -34,6 +36,7 @@ __all__ = [
     "Backtest",
     "Bill",
     "CapacityResult",
+    "CustomResult",
     "DayPlan",
     "Finding",
     "InputError",
@@ -52,6 +55,8 @@ __all__ = [
     "clear_market",
     "open_scenario",
     "plan_day",
+    "private_query",
+    "run_query",
     "save_bill",
     "save_scenario",
 ]
@@ -61,6 +66,7 @@ _HOMES = {
     "Backtest": "veilgrid.backtesting.result",
     "Bill": "veilgrid.billing.statements",
     "CapacityResult": "veilgrid.analytics.api.results",
+    "CustomResult": "veilgrid.analytics.api.custom",
     "DayPlan": "veilgrid.plan.day_plan",
     "Finding": "veilgrid.errors",
     "InputError": "veilgrid.errors",
@@ -79,6 +85,8 @@ _HOMES = {
     "clear_market": "veilgrid.analytics.api.market",
     "open_scenario": "veilgrid.scenario.folders",
     "plan_day": "veilgrid.plan.pipeline",
+    "private_query": "veilgrid.analytics.custom",
+    "run_query": "veilgrid.analytics.api.custom",
     "save_bill": "veilgrid.report.statements",
     "save_scenario": "veilgrid.scenario.folders",
 }
