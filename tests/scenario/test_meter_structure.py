@@ -19,6 +19,7 @@ from tests.scenario.test_meter_files import (
     ZONE,
     assert_energy,
     community,
+    lines,
     read,
     table,
 )
@@ -26,6 +27,7 @@ from veilgrid.errors import InputError
 from veilgrid.scenario.meters.model import MeterOptions
 from veilgrid.scenario.meters.questions import UnclearInput
 from veilgrid.scenario.meters.reader import read_meters
+from veilgrid.tables import cells
 from veilgrid.tables.diagnostics import Diagnostics
 
 
@@ -101,6 +103,7 @@ HOMES = {
         BOUGHT,
         SOLD,
     ),
+    "unknown load": ({"Xa": ANNA, "solar": SUN, "battery": -STORED, "grid": GRID}, BOUGHT, SOLD),
     "grid columns decide": (
         {"Xa": ANNA, "Xb": STORED, "import": BOUGHT, "export": SOLD},
         BOUGHT,
@@ -247,6 +250,49 @@ def test_offsets_overrule_a_zone_that_is_only_assumed(zone, expected):
     text = table(HOURS.tz_localize(None).tz_localize(zone), usage=ANNA)
     data = read(text, "anna_kwh.csv", zone="Europe/Berlin", is_zone_assumed=True)
     assert data.horizon.start == f"2026-06-01T00:00:00{expected}"
+
+
+@pytest.mark.parametrize(
+    ("limit", "value", "message"),
+    [
+        ("UNPACKED_MAX", 1000, "has more than 0 MB"),
+        ("UNPACKED_ROWS_MAX", 100, "has more than 100 rows"),
+        ("UNPACKED_CELLS_MAX", 500, "has more than 500 cells"),
+        ("COLUMN_COUNT_MAX", 4, "has 5 columns, at most 4"),
+    ],
+)
+def test_a_plain_table_beyond_a_limit_is_rejected_before_it_is_split(
+    monkeypatch, limit, value, message
+):
+    monkeypatch.setattr(cells, limit, value)
+    monkeypatch.setattr(cells, "_rows", None)
+    with pytest.raises(InputError, match=message):
+        read(community())
+
+
+@pytest.mark.parametrize("text", ["a = " + "[" * 5000 + "]" * 5000, "#" * 2**21])
+def test_settings_that_are_too_deep_or_too_long_are_rejected(text):
+    with pytest.raises(InputError, match=r"meters\.toml"):
+        read({"a_kwh.csv": community(), "meters.toml": text})
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        "{t:%F %R},{i}",
+        "{t:%a %b %d %Y %T} GMT+0200 (Central European Summer Time),{i}",
+        "{t:%d/%b/%Y %R},{i}",
+    ],
+)
+def test_times_and_values_need_no_header(form):
+    data = read(lines(form), "anna_kwh.csv", zone=ZONE)
+    assert data.horizon.start == HOURS[0].isoformat()
+    assert_energy(data.meters["anna"], ANNA)
+
+
+def test_series_that_stand_one_below_the_other_are_one_meter(read_folder):
+    text = table(Xa=DRAWN) + "\n" + table(Xb=FED_IN)
+    assert_energy(read_folder({"anna.csv": text})["anna"], DRAWN, FED_IN)
 
 
 KEYWORDS = (

@@ -53,6 +53,8 @@ _DAY_AND_NAME: Final = re.compile(
     r"(\d\d?)(?:\.|st|nd|rd|th)?[ /-]*([^\W\d]{3,9})\.?[ ,/-]*(\d{4}|\d\d)\b"
 )
 _NAME_AND_DAY: Final = re.compile(r"\b([^\W\d]{3,9})\.? (\d\d?)(?:st|nd|rd|th)?,? (\d{4})\b")
+_ZONE_NAME: Final = re.compile(r"(?<=[+-]\d{4}) \([^()]*\)$")
+"""The name that JavaScript writes after an offset."""
 _SERIAL_DATE: Final = re.compile(r"[34]\d{4}([.,]\d+)?")
 """Spreadsheet serial dates of the years 1982 to 2036."""
 _UNIX_TIME: Final = re.compile(r"1\d{9}(\d{3})?")
@@ -270,7 +272,7 @@ def parse_time(text: str, day: date) -> tuple[ParsedTime, ParsedTime]:
     if span is not None:
         text = span["long"] or span["short"]
     if any(letter.isalpha() for letter in text):
-        text = _replace_month_name(text)
+        text = _replace_month_name(_ZONE_NAME.sub("", text))
     if _SERIAL_DATE.fullmatch(text):
         minutes = round(float(text.replace(",", ".")) * 1440.0)
         moment = datetime(1899, 12, 30) + timedelta(minutes=minutes)  # noqa: DTZ001

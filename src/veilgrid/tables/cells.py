@@ -20,10 +20,11 @@ COLUMN_COUNT_MAX: Final = 100_000
 HEADER_SEARCH_ROWS: Final = 60
 """The header is searched for in this many rows."""
 UNPACKED_MAX: Final = 256 * 2**20
-"""The largest unpacked size of a compressed file or workbook, in bytes, to bound memory use."""
+"""The largest unpacked size of a table or workbook, in bytes, to bound memory use."""
 UNPACKED_ROWS_MAX: Final = 5_000_000
 UNPACKED_CELLS_MAX: Final = 50_000_000
 TOO_LARGE: Final = f"unpacks to more than {UNPACKED_MAX >> 20} MB"
+SMALLER_ADVICE: Final = "export longer intervals, such as 15 minutes, or a shorter period"
 NOT_COMPUTED: Final = "a formula without its result"
 """The text that stands in for a workbook's formula cell that has no stored result."""
 SPREADSHEET_ERROR: Final = re.compile(
@@ -83,27 +84,43 @@ def unescape_formula(text: str) -> str:
 
 
 def decompress(file: str, data: bytes, diagnostics: Diagnostics) -> bytes | None:
-    """Return the contents of a file that may be compressed with gzip."""
-    if not data.startswith(b"\x1f\x8b"):
-        return data
-    content, rows, cells, problem = bytearray(), 0, 0, ""
-    try:
-        with gzip.open(io.BytesIO(data)) as stream:  # It may have been written in several pieces.
-            while not problem and (chunk := stream.read(CHUNK_BYTES)):
-                content += chunk
+    """Return the contents of a file that may be compressed with gzip, if they are within limits."""
+    is_packed = data.startswith(b"\x1f\x8b")
+    chunks, size, rows, cells, excess = [], 0, 0, 0, ""
+    if len(data) > UNPACKED_MAX:
+        excess = f"{UNPACKED_MAX >> 20} MB"
+    try:  # A gzip file may have been written in several pieces.
+        with gzip.open(io.BytesIO(data)) if is_packed else io.BytesIO(data) as stream:
+            while not excess and (chunk := stream.read(CHUNK_BYTES)):
+                chunks += [chunk] if is_packed else []
+                size += len(chunk)
                 rows += max(chunk.count(b"\n"), chunk.count(b"\r"))
                 cells += max(chunk.count(separator.encode()) for separator in SEPARATORS)
-                if len(content) > UNPACKED_MAX:
-                    problem = TOO_LARGE
+                if size > UNPACKED_MAX:
+                    excess = f"{UNPACKED_MAX >> 20} MB"
                 elif rows > UNPACKED_ROWS_MAX:
-                    problem = f"unpacks to more than {UNPACKED_ROWS_MAX:,} rows"
+                    excess = f"{UNPACKED_ROWS_MAX:,} rows"
                 elif cells > UNPACKED_CELLS_MAX:
-                    problem = f"unpacks to more than {UNPACKED_CELLS_MAX:,} cells"
+                    excess = f"{UNPACKED_CELLS_MAX:,} cells"
     except (OSError, EOFError, zlib.error):
-        problem = "is a damaged gzip file"
-    if problem:
-        diagnostics.add_error(file, problem, "unpack it, or save it again")
-    return None if problem else bytes(content)
+        diagnostics.add_error(file, "is a damaged gzip file", "unpack it, or save it again")
+        return None
+    if excess:
+        verb = "unpacks to" if data.startswith((b"\x1f\x8b", b"PK")) else "has"
+        problem = f"{verb} more than {excess}"
+        diagnostics.add_error(file, problem, SMALLER_ADVICE)
+        return None
+    return b"".join(chunks) if is_packed else data
+
+
+def check_width(file: str, text: str, diagnostics: Diagnostics) -> bool:
+    """Reject a text with too many columns before it is split; return whether it may be read."""
+    for number, line in enumerate(islice(_lines(text), HEADER_SEARCH_ROWS), 1):
+        if (count := 1 + max(map(line.count, SEPARATORS))) > COLUMN_COUNT_MAX:
+            problem = f"has {count} columns, at most {COLUMN_COUNT_MAX}"
+            diagnostics.add_error(f"{file} row {number}", problem, "split it into several files")
+            return False
+    return True
 
 
 def detect_separator(

@@ -27,6 +27,7 @@ from veilgrid.tables.cells import (
     SPREADSHEET_ERROR,
     NumberedRow,
     Sheet,
+    check_width,
     decompress,
     detect_separator,
     escape_formula,
@@ -279,6 +280,8 @@ def read_sheet(
             return None
         if allows_json and is_json(text):
             return parse_json_sheet(file, text, diagnostics)
+        if not check_width(file, text, diagnostics):
+            return None
         return parse_sheet(file, text, detect_separator(text, matcher.find_header_row), diagnostics)
     sheets = read_sheets(file, content, diagnostics)
     scores = [matcher.find_header_row(sheet.rows)[1] for sheet in sheets]

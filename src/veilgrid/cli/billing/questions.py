@@ -8,7 +8,8 @@ import click
 
 from veilgrid.cli.console import escape_controls
 from veilgrid.errors import SetupError
-from veilgrid.scenario.meters.questions import Question, UnclearInput, save_answers
+from veilgrid.scenario.meters.files import append_settings
+from veilgrid.scenario.meters.questions import Question, UnclearInput, format_sections
 from veilgrid.scenario.meters.settings import COLUMN_ROLES, KEY_QUESTIONS, choices_of, is_valid
 from veilgrid.tables.diagnostics import format_names
 
@@ -26,12 +27,12 @@ def with_answers(read: Callable[[], Result]) -> Result:
             return read()
         except UnclearInput as error:
             path, questions = error.settings_path, error.questions
-            if path is None or questions in asked or not is_interactive():
+            if not path or questions in asked or not is_interactive():
                 raise
         asked.append(questions)
         sections = [question.section(_ask(question)) for question in questions]
         try:
-            save_answers(path, sections)
+            append_settings(path, format_sections(sections))
         except OSError as error:
             raise SetupError(f"{path} cannot be written ({error.strerror})") from None
         _say(f"The answers are saved in {path}.\n")

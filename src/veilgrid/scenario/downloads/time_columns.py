@@ -38,7 +38,7 @@ _START: Final = re.compile(
 _END: Final = re.compile(r"\b(end|ends|ending|endtime|ende|eind\w*|to|until|till|bis|tot|do|fin)\b")
 _METADATA_TIME: Final = re.compile(r"creat|updat|issu|publish|modif|fetch|retriev|intraday")
 _DURATION: Final = re.compile(r"PT(\d+[HMS])+")
-_DATE_ONLY: Final = re.compile(r"[^:]*|.*[T ]00:00(:00)?")
+_DATE_ONLY: Final = re.compile(r"[^:]*|.*[T ]00:00(:00(\.0+)?)?Z?")
 _REGIONS: Final = {
     "Europe/Berlin": "CET CEST MEZ MESZ",
     "Europe/Helsinki": "EET EEST",

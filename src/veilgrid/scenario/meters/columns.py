@@ -326,7 +326,7 @@ class Columns:
         self, series: Sequence[Profile], positions: dict[Profile, int]
     ) -> dict[Profile, Label]:
         """Return the roles of one meter's series, or raise the question about them."""
-        home = Home(series)
+        home = Home(series, is_own_file=self._around.is_own_file)
         if self._settings.direction and len(home.labels) == 1:
             home.doubtful.clear()
         roles = (
@@ -470,6 +470,8 @@ class Columns:
             if position not in constant and position != register
             if not (constant and _SERIAL_NUMBER.fullmatch(split_words(header[position])))
         ]
+        if self.is_table and not self._repeats and len(self.labels) > 1:
+            varying = []  # The headers name the meters, and the cells are notes.
         if not varying and self._times.repeats(rows):
             varying = [p for p in others if p != register and 1 < len(texts[p]) < len(rows)]
             if register is not None:

@@ -59,8 +59,28 @@ def check_names(
         for c in named
         if c.label.role in ("import", "consumption") and c.label.name not in feeding
     ]
-    siblings = {f: own + [c for c in drawing if c.file != f] for f, own in open_files.items()}
-    return [_with_owner(c, siblings.get(c.file, ()), diagnostics) for c in checked]
+    elsewhere = _by_words(drawing)
+    siblings = {file: _by_words(own) for file, own in open_files.items()}
+    return [
+        _with_owner(channel, siblings[channel.file], elsewhere, diagnostics)
+        if channel.file in siblings
+        else channel
+        for channel in checked
+    ]
+
+
+def _by_words(channels: Iterable[Channel]) -> dict[str, list[Channel]]:
+    by_words: dict[str, list[Channel]] = {}
+    for channel in channels:
+        by_words.setdefault(split_words(channel.label.name), []).append(channel)
+    return by_words
+
+
+def _shorter_names(name: str) -> list[str]:
+    """Return a name without some first or last words, none of which is a number."""
+    words = split_words(name).split()
+    parts = [part for n in range(1, len(words)) for part in (words[:n], words[-n:])]
+    return [" ".join(part) for part in parts if not re.search(r"\d", "".join({*words} - {*part}))]
 
 
 def find_in_and_out(names: Iterable[str]) -> dict[str, tuple[str, bool]]:
@@ -144,22 +164,23 @@ def _rejects_generation(
     if not columns[0].is_table or columns[0].settings.name:
         return False
     by_name: dict[str, list[Channel]] = {}
+    longer: dict[str, list[Channel]] = {}
     for channel in columns:
         by_name.setdefault(channel.label.name, []).append(channel)
+        for name in {*_shorter_names(channel.label.name)}:
+            longer.setdefault(name, []).append(channel)
     known, error_count = {*map(fold_name, options.names)}, len(diagnostics.errors)
     for name, own in by_name.items():
         roles = {channel.label.role for channel in own}
         if not name or "generation" not in roles or roles & {"import", "export"}:
             continue
         is_alone = roles == {"generation"}
-        for other in columns:
+        for other in longer.get(split_words(name), ()):
             is_own_meter = fold_name(other.label.name) in known or (
                 not is_alone and other.column in other.settings.columns
             )
             is_decided = is_alone and options.direction == "export" and not (other.kwh < 0).any()
-            if other.label.role not in ("", "net") or is_own_meter or is_decided:
-                continue
-            if _extends(other.label.name, name):
+            if other.label.role in ("", "net") and not (is_own_meter or is_decided):
                 _reject_plant(own, other, diagnostics, is_alone=is_alone)
     return len(diagnostics.errors) > error_count
 
@@ -186,24 +207,19 @@ def _reject_plant(
     )
 
 
-def _extends(name: str, owner: str) -> bool:
-    """Return whether a name is that of an owner with further words, none of which is a number."""
-    words, own = split_words(name).split(), split_words(owner).split()
-    is_longer = len(words) > len(own) and own in (words[: len(own)], words[-len(own) :])
-    return is_longer and not re.search(r"\d", "".join({*words} - {*own}))
-
-
-def _with_owner(channel: Channel, siblings: Sequence[Channel], diagnostics: Diagnostics) -> Channel:
-    """Check a column such as ``Dirk Lieferung`` beside ``Dirk Bezug``."""
-    label = channel.label
-    for other in siblings:
-        if not (other.label.role and _extends(label.name, other.label.name)):
-            continue
-        if other.file != channel.file and any(
-            c.label.name == label.name and c.label.role in ("import", "consumption")
-            for c in siblings
-        ):
-            continue
+def _with_owner(
+    channel: Channel,
+    siblings: Mapping[str, list[Channel]],
+    drawing: Mapping[str, list[Channel]],
+    diagnostics: Diagnostics,
+) -> Channel:
+    """Check a column such as ``Dirk Lieferung`` beside ``Dirk Bezug``, here or in another table."""
+    label, shorter = channel.label, dict.fromkeys(_shorter_names(channel.label.name))
+    owners = [other for name in shorter for other in siblings.get(name, ()) if other.label.role]
+    namesakes = [*siblings[split_words(label.name)], *drawing.get(split_words(label.name), ())]
+    if not any(other.label.role in ("import", "consumption") for other in namesakes):
+        owners += [c for name in shorter for c in drawing.get(name, ()) if c.file != channel.file]
+    for other in owners:
         stated, is_elsewhere = (
             channel.settings.columns.get(channel.column),
             other.file != channel.file,
@@ -249,7 +265,7 @@ def check_balances(
     """Reject a column such as ``anna net`` beside the import or export of ``anna``."""
     # A column that only the settings call export is a plant that they declare a meter of its own.
     owners = {
-        name
+        split_words(name): name
         for name, group in by_meter.items()
         for c in group
         if c.label.role in ("import", "consumption", "export")
@@ -261,7 +277,7 @@ def check_balances(
         channel = next((c for c in unclear if (c.kwh < 0).any()), None)
         if channel is None or fold_name(name) in known:
             continue
-        for owner in sorted(owner for owner in owners if owner and _extends(name, owner)):
+        for owner in sorted({owners[words] for words in _shorter_names(name) if words in owners}):
             setting = advise(channel.file, f'columns = {{ "{channel.column}" = "net" }}')
             diagnostics.errors.append(
                 UnclearFlow(

@@ -10,6 +10,7 @@ from typing import Final, TypeAlias
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.meters.settings import SETTINGS_FILE
+from veilgrid.tables.cells import UNPACKED_MAX
 from veilgrid.tables.diagnostics import Diagnostics, format_names
 
 MeterSource: TypeAlias = "str | PathLike[str] | InputFile"
@@ -58,7 +59,7 @@ class MeterFiles:
                     self._entries[path] = path.name
                 folders[path.parent] = None
         self.is_folder |= len(self._entries) > 1
-        self.settings_path = next(iter(folders)) / SETTINGS_FILE if folders else None
+        self.settings_path = str(next(iter(folders)) / SETTINGS_FILE) if folders else ""
         names = Counter(self._entries.values())
         for entry, name in self._entries.items():
             if isinstance(entry, Path) and names[name] > 1:
@@ -74,6 +75,12 @@ class MeterFiles:
             yield entry if isinstance(entry, InputFile) else _load(entry, name)
 
 
+def append_settings(path: "str | PathLike[str]", text: str) -> None:
+    """Append sections to a file of settings, which keeps all that it holds."""
+    with Path(path).open("a", encoding="utf-8") as stream:
+        stream.write("\n" * bool(stream.tell()) + text)
+
+
 def _files_in(folder: Path, diagnostics: Diagnostics) -> dict[Path | InputFile, str]:
     """Return the meter files in a folder and in its direct subfolders, with their names."""
     paths = sorted([*folder.glob("[!.~]*"), *folder.glob("[!.~]*/[!.~]*")])
@@ -87,6 +94,9 @@ def _files_in(folder: Path, diagnostics: Diagnostics) -> dict[Path | InputFile, 
 
 def _load(path: Path, name: str) -> InputFile:
     try:
-        return InputFile(name, path.read_bytes())
+        with path.open("rb") as stream:  # One byte more shows that a file is too large.
+            return InputFile(
+                name, stream.read(min(path.stat().st_size or UNPACKED_MAX, UNPACKED_MAX) + 1)
+            )
     except OSError as error:
         raise InputError([Finding(name, f"cannot be read: {error.strerror}")]) from None

@@ -210,6 +210,11 @@ def names_quantity(text: str) -> bool:
     return has_word and not any(map(str.isdigit, words))
 
 
+def is_nameless(label: Label) -> bool:
+    """Return whether all that a header has beside its direction are words such as ``energy``."""
+    return all(map(_QUANTITY.fullmatch, split_words(label.name).split()))
+
+
 def has_known_word(text: str) -> bool:
     """Return whether any word of a header is in the table."""
     return any(map(_is_known, split_words(text).split()))
@@ -263,7 +268,7 @@ def split_unit(header: str) -> Label:
         if unit := meter_unit(match[1]):
             return Label(text, unit=unit)
         is_other = unit_of(match[1]) and len(match[1]) > 1 and not match[1].endswith("p")
-        if is_other or re.fullmatch(r"°.*|m[3³]|[%V€]|Hz", match[1]):
+        if is_other or re.fullmatch(r"[°%].*|m[3³]|[V€]|Hz|\w{1,3}/(m[2²]|s)", match[1]):
             return Label(text, role="ignore", has_other_unit=True)
     if _OTHER_BARE_UNIT.search(header):
         return Label(header, role="ignore", has_other_unit=True)

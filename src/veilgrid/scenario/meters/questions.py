@@ -5,7 +5,6 @@ import json
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import Any, Final
 
 from veilgrid.errors import Finding, InputError
@@ -52,11 +51,11 @@ class UnclearInput(InputError):
     Attributes
     ----------
     settings_path
-        The file that the answers belong into; ``None`` if the readings are not on a disk.
+        The file that the answers belong into; empty if the readings are not on a disk.
     """
 
     def __init__(
-        self, findings: Iterable[Finding], questions: Sequence[Question], settings_path: Path | None
+        self, findings: Iterable[Finding], questions: Sequence[Question], settings_path: str
     ) -> None:
         super().__init__(findings)
         self.questions = tuple(questions)
@@ -118,10 +117,11 @@ def try_proposals(
     """Return the settings with which the files can be read, and the totals that they give."""
     sections: list[Section] = []
     for _ in range(_ROUNDS_MAX):
-        new = [question.section() for question in questions if question.section() not in sections]
-        if not new:
+        before = format_sections(sections)
+        for question in questions:
+            _merge(sections, question)
+        if format_sections(sections) == before:
             break
-        sections += new
         try:
             data = read(sections)
         except UnclearInput as error:
@@ -141,6 +141,16 @@ def try_proposals(
     return None
 
 
+def _merge(sections: list[Section], question: Question) -> None:
+    """Add a proposal to the section for the same files, or else as a new one."""
+    for section in sections:
+        if all(section.get(key) == question.scope.get(key) for key in ("file", "header")):
+            columns = section.get("columns", {}) | question.proposal.get("columns", {})
+            section.update(question.proposal, **({"columns": columns} if columns else {}))
+            return
+    sections.append(question.section())
+
+
 def format_sections(sections: Iterable[Mapping[str, Any]]) -> str:
     """Return sections as the text of ``meters.toml``."""
     return "\n".join(
@@ -155,9 +165,3 @@ def _toml(value: object) -> str:
         return f"{{ {', '.join(entries)} }}"
     text = json.dumps(value, ensure_ascii=False)
     return re.sub(r"[\x7f-\x9f]", lambda match: f"\\u{ord(match[0]):04x}", text)
-
-
-def save_answers(path: Path, sections: Iterable[Mapping[str, Any]]) -> None:
-    """Append sections to a file of settings, which keeps all that it holds."""
-    with path.open("a", encoding="utf-8") as stream:
-        stream.write("\n" * bool(stream.tell()) + format_sections(sections))

@@ -183,6 +183,9 @@ def _table(file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics) ->
     if first is None:
         index = _MATCHER.find_header_row(rows)[0]
         first = index + 1 + (index + 1 < len(rows) and _is_units_row(rows[index + 1][1]))
+    if first == 0 and len(rows[0][1]) == 2 and is_time(rows[0][1][0]):
+        diagnostics.add_warning(file, "has no header, and is read as times and values")
+        rows, first = [(rows[0][0], ["time", "value"]), *rows], 1
     if first == 0:
         advice = "add a first row such as time,import [kWh]"
         raise InputError([Finding(f"{file} row {rows[0][0]}", "is not a header", advice)])

@@ -31,7 +31,7 @@ class Home:
         The columns whose role the user has to state.
     """
 
-    def __init__(self, columns: Sequence[Profile]) -> None:
+    def __init__(self, columns: Sequence[Profile], *, is_own_file: bool) -> None:
         self.labels: dict[Profile, Label] = {}
         for column in columns:
             role = _role_by_header(column)
@@ -45,7 +45,7 @@ class Home:
             self._find_grid_columns()
             self._find_net_column()
         if self._is_grid_known():
-            self._drop_home_columns()
+            self._drop_home_columns(is_own_file=is_own_file)
         else:
             self._orient_battery()
         parts = [column.label.part for column in self.labels]
@@ -61,17 +61,21 @@ class Home:
         unsettled = [c for c in self._having(_OPEN, "") if c.label.role != "export"]
         for column in self._having("battery"):
             roles[column] = "charge"
-        for column in sorted(unsettled, key=lambda c: (not c.follows_sun, np.abs(c.kwh).sum())):
+        for column in sorted(
+            unsettled, key=lambda c: (not c.is_signed, not c.follows_sun, np.abs(c.kwh).sum())
+        ):
             taken = {*roles.values()}
             has_import = bool({"import", "consumption"} & taken)
             if "import" not in taken and any(map(column.gives_way_to, self._having("export"))):
                 roles[column] = "import"
-            elif column.is_signed and not has_import and "net" not in taken:
+            elif column.is_signed and "import" not in taken and "net" not in taken:
                 roles[column] = "net"
             elif "export" not in taken and (column.may_feed_in or has_import):
                 roles[column] = "export"
             else:
                 roles[column] = "ignore" if has_import or column.may_feed_in else "import"
+        if "net" in roles.values():
+            return {column: role if role == "net" else "ignore" for column, role in roles.items()}
         return {column: "export" if role == _OPEN else role for column, role in roles.items()}
 
     def _having(self, *roles: str) -> list[Profile]:
@@ -152,34 +156,47 @@ class Home:
     def _find_net_column(self) -> None:
         """Recognise the grid's column as the one that completes the balance of the home."""
         loads, plants = self._having("consumption"), self._having("generation")
-        if self._having("import", "net") or len(loads) != 1 or len(plants) != 1:
+        if self._having("import", "net") or len(loads) > 1 or len(plants) > 1:
             return
         for signs in sorted(self._balances, key=len, reverse=True):
-            unsettled = [column for column in self._having(_OPEN, "") if column in signs]
-            if len(unsettled) != 1 or not {*loads, *plants} <= signs.keys():
+            if not {*loads, *plants} <= signs.keys() or not (loads or plants):
                 continue
-            sign = -signs[unsettled[0]] * signs[loads[0]] * (-1 if loads[0].is_negative else 1)
+            unsettled = [column for column in self._having(_OPEN, "") if column in signs]
+            # A header of general words only, such as "grid", tells it from an unknown load.
+            named = [column for column in self._having("") if column in signs]
+            if len(named) == 1 and len(unsettled) == (1 if loads else 2):
+                unsettled = named
+            elif len(unsettled) != 1 or not (loads and plants):
+                continue
+            (grid,) = unsettled
+            anchor = (loads or plants)[0]
+            side = signs[anchor] * (-1 if anchor.is_negative else 1)
+            sign = signs[grid] * (-side if loads else side)
             if any(column in signs for column in self._having("export")):
-                if sign > 0 and not unsettled[0].is_signed:
-                    self._assign(unsettled, "import")
-            else:
-                self._assign(unsettled, "net", sign)
-                self._drop([c for c in self.labels if c in signs and c is not unsettled[0]])
+                if sign > 0 and not grid.is_signed:
+                    self._assign([grid], "import")
+            elif loads or grid.is_signed or sign > 0:
+                self._assign([grid], "net", sign)
+                self._drop([column for column in signs if column is not grid])
             return
 
     def _is_grid_known(self) -> bool:
         return bool(self._having("net") or (self._having("import") and self._having("export")))
 
-    def _drop_home_columns(self) -> None:
+    def _drop_home_columns(self, *, is_own_file: bool) -> None:
         """Leave out what happens behind the meter, unless the columns may be members."""
+        grid = self._having("import", "export")
+        if self._having("import") and self._having("export"):
+            self._drop([column for column in self._having("net") if not column.label.is_declared])
+        if nets := self._having("net"):
+            self._drop([c for c in self.labels if c not in nets and c not in self._having(_OPEN)])
+            grid = nets
         others = self._having(_OPEN)
-        nameless = [column for column in others if not labels.has_known_word(column.label.text)]
-        is_declared = all(self.labels[c].is_declared for c in self._having("import", "export"))
-        is_declared &= all(self.labels[c].is_declared for c in self._having("net"))
-        steady = [c for c in nameless if c.label.unit.endswith("h") or not c.label.unit]
-        steady = [c for c in steady if np.count_nonzero(c.kwh > 0) > 0.9 * len(c.kwh)]
-        has_home_words = bool(self._having("consumption", *_BATTERY))
-        if is_declared or has_home_words or len(steady) < 2:
+        steady = [c for c in others if np.count_nonzero(c.kwh > 0) > 0.9 * len(c.kwh)]
+        is_clear = all(labels.is_nameless(c.label) or c.label.is_declared for c in grid)
+        is_home = is_own_file or bool(self._having("consumption", *_BATTERY))
+        is_declared = all(column.label.is_declared for column in grid)
+        if is_declared or (is_clear and is_home) or len(steady) < 2:
             self._drop(others)
         self._drop(self._having(*_BATTERY))
 

@@ -4,6 +4,8 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from itertools import permutations
 
+import numpy as np
+
 from veilgrid.scenario.downloads.time_columns import split_words
 from veilgrid.scenario.meters import labels
 from veilgrid.scenario.meters.meaning.values import (
@@ -90,7 +92,8 @@ def _by_layout(columns: Sequence[Profile], around: Surroundings) -> bool | None:
     if len(names) > 1 and all(c.label.name and labels.role_of(c.label.text) for c in energies):
         return None  # Each header has a name and a direction, as in "anna import, mill export".
     has_bare_role = any(
-        c.label.role and not c.label.name for c in energies if not c.label.is_declared
+        column.label.role and labels.is_nameless(column.label) and not column.label.is_declared
+        for column in energies
     )
     is_small = len(energies) <= 2 or len(names) == 1
     return False if around.is_own_file and (is_small or has_bare_role) else None
@@ -120,7 +123,11 @@ def _by_values(columns: Sequence[Profile], around: Surroundings) -> bool | None:
 def _by_words(columns: Sequence[Profile], around: Surroundings) -> bool | None:
     """Break the tie: an export has a word for a quantity in most of its headers."""
     energies = [column for column in _energies(columns) if not column.label.identifier]
-    count = sum(labels.names_quantity(c.label.text) or not c.label.name for c in energies)
+    energies += [c for c in columns if c.label.role == "ignore" and labels.battery_role(c.header)]
+    count = sum(
+        not label.name or labels.names_quantity(label.text) or labels.is_plant(label.text)
+        for label in (column.label for column in energies)
+    )
     if count == len(energies) and (around.stem or count > 1):
         return False
     return False if around.is_own_file and 2 * count >= len(energies) else None
@@ -129,7 +136,8 @@ def _by_words(columns: Sequence[Profile], around: Surroundings) -> bool | None:
 def _energies(columns: Sequence[Profile]) -> list[Profile]:
     """Return the columns that vary and are not said to be another quantity, or else all."""
     energies = [column for column in columns if column.label.role != "ignore"]
-    return [c for c in energies if c.label.role or not c.label.is_constant] or energies
+    varying = [column for column in energies if column.label.role or not column.label.is_constant]
+    return varying or [c for c in energies if not np.isnan(c.read()).all()] or energies
 
 
 def _owners(columns: Sequence[Profile]) -> set[str]:
