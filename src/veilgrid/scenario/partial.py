@@ -168,7 +168,13 @@ class PartialScenario:
         suffix = column.rpartition("_")[2]
         if power and suffix in _UNIT_TEMPLATES:
             return _UNIT_TEMPLATES[suffix].format(prefix)
-        if price and column in ("buy", "sell", "cost_linear", "import_fee", "export_fee"):
+        if price and column.removeprefix("supplier_") in (
+            "buy",
+            "sell",
+            "cost_linear",
+            "import_fee",
+            "export_fee",
+        ):
             return str(price)
         if price and column == "cost_quadratic":
             return f"{price}/{prefix or 'M'}W"
