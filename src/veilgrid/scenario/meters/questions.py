@@ -40,6 +40,11 @@ class Question:
     proposal: Mapping[str, Any]
     samples: Mapping[str, Sequence[str]]
 
+    def hint(self, header: str, role: str) -> str:
+        """Describe a column for a person, by a few cells and its proposed role."""
+        cells = ", ".join(cell or "empty" for cell in self.samples[header])
+        return f"at 3, 12 and 19 o'clock: {cells}; " * bool(cells) + f"probably {role}"
+
     def section(self, answers: Mapping[str, Any] | None = None) -> Section:
         """Return the section of ``meters.toml`` for some answers, by default the proposed ones."""
         return {**self.scope, **self.proposal, **(answers or {})}

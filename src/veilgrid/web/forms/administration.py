@@ -1,34 +1,23 @@
 """The page on which the operator or a party invites members, approves changes and uploads files."""
 
-import os
-import secrets
-import shutil
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
-from pathlib import Path, PurePosixPath
 from typing import Any, Final
 
-import numpy as np
 from starlette.concurrency import run_in_threadpool
 from starlette.datastructures import FormData, UploadFile
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from veilgrid.deploy.deployment_file import METER_FILES_FOLDER, DeploymentFile
+from veilgrid.deploy.deployment_file import METER_FILES_FOLDER
 from veilgrid.deploy.log.records import Join
 from veilgrid.deploy.members.descriptions import pending_changes, upcoming_changes
 from veilgrid.deploy.members.host import Host
 from veilgrid.deploy.members.invitations import VALID_DAYS, encode_invitation
 from veilgrid.deploy.members.membership import invite_members, unused_name, vacant_buses
 from veilgrid.deploy.service.flexibility.status import flexibility_status
-from veilgrid.errors import Finding, InputError, SetupError, VeilgridError
-from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, make_folder, write_file
-from veilgrid.scenario.meters.files import is_meter_file
-from veilgrid.scenario.meters.model import MeterOptions
-from veilgrid.scenario.meters.reader import read_meters
-from veilgrid.scenario.meters.settings import SETTINGS_FILE
-from veilgrid.tables.reader import Diagnostics, format_names
+from veilgrid.errors import VeilgridError
 from veilgrid.web.forms.login import (
     check_form_key,
     findings_of,
@@ -37,11 +26,12 @@ from veilgrid.web.forms.login import (
     require_login,
     text_of,
 )
+from veilgrid.web.forms.meter_uploads import MeterUploads
 from veilgrid.web.host import HostFiles
 from veilgrid.web.rendering import host_state, render_page, state_of
 
 _FILE_COUNT_MAX: Final = 500
-_NAME_LENGTH_MAX: Final = 200
+_FIELD_COUNT_MAX: Final = 500
 _OUTCOMES: Final = {
     "queued": "The parties have not answered yet. Your processes send it when they reach them.",
     "pending": "Your approval is recorded. Other organisations have yet to give theirs.",
@@ -73,6 +63,7 @@ def administration_page(request: Request, status: int = 200, **context: Any) -> 
         "valid_days": VALID_DAYS,
         "invitation": "",
         "messages": [],
+        "asked": None,
     }
     return render_page(request, "administration.html.j2", None, status, **(defaults | context))
 
@@ -109,84 +100,28 @@ async def upload_meter_files(request: Request) -> Response:
     require_login(request)
     if media_type(request) != "multipart/form-data":
         raise HTTPException(415, "the body must be multipart/form-data")
-    async with request.form(max_files=_FILE_COUNT_MAX, max_fields=10) as form:
+    async with request.form(max_files=_FILE_COUNT_MAX, max_fields=_FIELD_COUNT_MAX) as form:
         check_form_key(request, form)
         uploads = [
             (upload.filename, await upload.read())
             for upload in form.getlist("files")
             if isinstance(upload, UploadFile) and upload.filename
         ]
-    return await run_in_threadpool(_store_all, request, uploads)
+        fields = {name: text_of(form, name) for name in form if name != "files"}
+    return await run_in_threadpool(_store_all, request, uploads, fields)
 
 
-def _store_all(request: Request, uploads: Sequence[tuple[str, bytes]]) -> Response:
-    files, messages = host_state(request, "operator")[0], []
-    problems = [] if uploads else [Finding("", "Choose at least one file.")]
-    for path, content in uploads:
-        name = PurePosixPath(path.replace("\\", "/")).name
-        try:
-            with state_of(request).change_lock:
-                messages += _store(files, name, content)
-        except VeilgridError as error:
-            problems += [Finding(name, "is not stored"), *findings_of(error)[:5]]
-    status = 422 if problems else 200
-    return administration_page(request, status, problems=problems, messages=messages)
-
-
-def _store(files: HostFiles, name: str, content: bytes) -> list[str]:
-    """Read a file as billing would, and then link it into place, which never replaces a file."""
-    if name[:1] in ".~" or not name.isprintable() or len(name.encode()) > _NAME_LENGTH_MAX:
-        raise InputError([Finding("its name", "is hidden, too long or damaged", "rename it")])
-    if not is_meter_file(name):
-        raise InputError([Finding("its name", "is not that of a meter file")])
-    folder = files.folder / METER_FILES_FOLDER
-    staged = folder / f".upload-{secrets.token_hex(8)}" / name
-    try:
-        make_folder(staged.parent, mode=PRIVATE_FOLDER)
-        write_file(staged, content, mode=PRIVATE_FILE)
-        if (folder / SETTINGS_FILE).is_file():  # It says how the files beside it are read.
-            shutil.copy(folder / SETTINGS_FILE, staged.parent)
-        meter_count, details = _check_meters(staged, files.processes[0].deployment)
-        os.link(staged, folder / name)
-    except FileExistsError:
-        if (folder / name).is_file() and (folder / name).read_bytes() == content:
-            return [f"{name} is stored already."]
-        advice = "give a correction another name"
-        raise InputError([Finding("A file of that name", "has other content", advice)]) from None
-    except OSError as error:
-        raise SetupError(f"{METER_FILES_FOLDER} cannot be written ({error.strerror})") from None
-    finally:
-        shutil.rmtree(staged.parent, ignore_errors=True)
-    return [f"{name} is stored, with {meter_count} meter{'s' * (meter_count != 1)}.", *details]
-
-
-def _check_meters(path: Path, deployment: DeploymentFile) -> tuple[int, list[str]]:
-    """Return the number of a file's meters, and lines with what was read and what is doubtful.
-
-    Raises
-    ------
-    InputError
-        The file is invalid, or has a member's reading with which no bill could be computed.
-    """
-    buses = tuple(bus for entry in deployment.process for bus in entry.buses)
-    options = MeterOptions(zone=deployment.zone, names=buses, allows_gaps=True)
-    diagnostics, prefix = Diagnostics(), f"{path.parent}/"
-    try:
-        data = read_meters(path, options, diagnostics)
-    except InputError as error:
-        raise InputError(
-            [Finding(f.where.replace(prefix, ""), f.problem, f.advice) for f in error.findings]
-        ) from None
-    known = {meter.name: meter for bus in buses if (meter := data.find(bus))}
-    for name, meter in known.items():
-        power_kw = np.nan_to_num([meter.import_kwh, meter.export_kwh]).max() / data.horizon.hours
-        if power_kw > (limit_kw := deployment.member_power_max_kw):
-            problem = f"has {power_kw:g} kW, but member_power_max_kw is {limit_kw:g}"
-            raise InputError([Finding(f"the meter {name}", problem, "check the unit of the file")])
-    lines = [*data.describe(), *(str(w).replace(prefix, "") for w in diagnostics.warnings)]
-    if others := [name for name in data.meters if name not in known]:
-        lines.append(
-            f"No bus is named {format_names(others)}. Such a meter is billed only if members.csv "
-            "assigns it to a member."
-        )
-    return len(data.meters), lines
+def _store_all(
+    request: Request, uploads: Sequence[tuple[str, bytes]], fields: Mapping[str, str]
+) -> Response:
+    files = host_state(request, "operator")[0]
+    store = MeterUploads(files.folder / METER_FILES_FOLDER, files.processes[0].deployment)
+    with state_of(request).change_lock:
+        outcome = store.answer(fields) if fields.get("batch") else store.upload(uploads)
+    return administration_page(
+        request,
+        422 if outcome.problems or outcome.asked else 200,
+        problems=outcome.problems,
+        messages=outcome.messages,
+        asked=outcome.asked,
+    )

@@ -1,0 +1,243 @@
+"""Check uploaded meter files, ask what they leave unclear, and store them.
+
+The files of one upload wait in a hidden folder, the *batch*, until each is stored or rejected.
+Answers stay there too, and reach ``meters.toml`` with the first file that they make readable.
+"""
+
+import os
+import re
+import secrets
+import shutil
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path, PurePosixPath
+from typing import Any, Final
+
+import numpy as np
+
+from veilgrid.deploy.deployment_file import METER_FILES_FOLDER, DeploymentFile
+from veilgrid.errors import Finding, InputError, VeilgridError
+from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, make_folder, write_file
+from veilgrid.scenario.discovery import InputFile
+from veilgrid.scenario.meters.files import append_settings, is_meter_file
+from veilgrid.scenario.meters.model import MeterOptions
+from veilgrid.scenario.meters.questions import Question, UnclearInput, format_sections
+from veilgrid.scenario.meters.reader import read_meters
+from veilgrid.scenario.meters.settings import (
+    COLUMN_ROLES,
+    KEY_QUESTIONS,
+    SETTINGS_FILE,
+    choices_of,
+    is_valid,
+)
+from veilgrid.tables.reader import Diagnostics, format_names
+from veilgrid.web.forms.login import findings_of
+
+_NAME_LENGTH_MAX: Final = 200
+_PREFIX: Final = ".upload-"
+_BATCHES_MAX: Final = 5
+"""A new upload discards the oldest batches beyond this many, whose questions nobody answered."""
+
+
+@dataclass(frozen=True, slots=True)
+class Field:
+    """A field of the form: a choice among values with their meanings, or else a text."""
+
+    name: str
+    label: str
+    hint: str
+    choices: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class Asked:
+    """The question about the first unclear file of a batch."""
+
+    batch: str
+    file: str
+    finding: Finding
+    fields: Sequence[Field]
+
+
+@dataclass
+class Outcome:
+    """What the page shows after an upload or an answer."""
+
+    messages: list[str] = field(default_factory=list)
+    problems: list[Finding] = field(default_factory=list)
+    asked: Asked | None = None
+
+
+@dataclass(frozen=True)
+class MeterUploads:
+    """The folder of a deployment's meter files."""
+
+    folder: Path
+    deployment: DeploymentFile
+
+    def upload(self, uploads: Sequence[tuple[str, bytes]]) -> Outcome:
+        """Store each readable file under a name that is not in use."""
+        outcome = Outcome(problems=[] if uploads else [Finding("", "Choose at least one file.")])
+        batch = self.folder / f"{_PREFIX}{secrets.token_hex(16)}"
+        try:
+            older = sorted(self.folder.glob(f"{_PREFIX}*"), key=lambda path: path.stat().st_mtime)
+            for abandoned in older[:-_BATCHES_MAX]:
+                shutil.rmtree(abandoned, ignore_errors=True)
+            make_folder(batch, mode=PRIVATE_FOLDER)
+            for path, content in uploads:
+                name = PurePosixPath(path.replace("\\", "/")).name
+                if problem := _check_name(name, batch):
+                    outcome.problems += [Finding(name, "is not stored"), problem]
+                else:
+                    write_file(batch / name, content, mode=PRIVATE_FILE)
+            self._store_batch(batch, outcome)
+        except OSError as error:
+            shutil.rmtree(batch, ignore_errors=True)
+            outcome.problems.append(_not_writable(error))
+        return outcome
+
+    def answer(self, fields: Mapping[str, str]) -> Outcome:
+        """Apply the answers of the form to its batch, and go on storing the files."""
+        outcome, batch = Outcome(), self.folder / f"{_PREFIX}{fields['batch']}"
+        is_known = re.fullmatch("[0-9a-f]{32}", fields["batch"]) and batch.is_dir()
+        try:
+            question = self._store_batch(batch, outcome) if is_known else None
+            if question is None or outcome.asked is None:
+                outcome.problems.append(Finding("", "No file waits for an answer any more."))
+            elif fields.get("action") == "discard":
+                shutil.rmtree(batch)
+                outcome = Outcome(["The files that waited for answers are not stored."])
+            elif fields.get("file") != outcome.asked.file or not (
+                answers := _answers(question, fields)
+            ):
+                outcome.problems.append(Finding("", "Answer every question."))
+            else:
+                append_settings(batch / SETTINGS_FILE, format_sections([question.section(answers)]))
+                self._store_batch(batch, outcome)
+        except OSError as error:
+            outcome.problems.append(_not_writable(error))
+        return outcome
+
+    def _store_batch(self, batch: Path, outcome: Outcome) -> Question | None:
+        """Store or reject the files of a batch, and return the first question that remains."""
+        first, outcome.asked = None, None
+        for path in sorted(path for path in batch.iterdir() if path.name != SETTINGS_FILE):
+            try:
+                outcome.messages += self._store(path)
+            except UnclearInput as error:
+                if first is None:
+                    first = error.questions[0]
+                    name = batch.name.removeprefix(_PREFIX)
+                    outcome.asked = Asked(name, path.name, first.finding, _fields(first))
+                continue
+            except VeilgridError as error:
+                outcome.problems += [Finding(path.name, "is not stored"), *findings_of(error)[:5]]
+            path.unlink()
+        if first is None:
+            shutil.rmtree(batch)
+        return first
+
+    def _store(self, staged: Path) -> list[str]:
+        """Read a file as billing would, and link it into place, which never replaces a file."""
+        name, answers = staged.name, staged.with_name(SETTINGS_FILE)
+        if (self.folder / name).exists():
+            if (self.folder / name).is_file() and (
+                self.folder / name
+            ).read_bytes() == staged.read_bytes():
+                return [f"{name} is stored already."]
+            advice = "give a correction another name"
+            raise InputError([Finding("A file of that name", "has other content", advice)])
+        paths = [path for path in (self.folder / SETTINGS_FILE, answers) if path.is_file()]
+        settings = [InputFile(SETTINGS_FILE, path.read_bytes()) for path in paths]
+        meter_count, details = _check_meters(staged, settings, self.deployment)
+        if answers.is_file() and self._needs_answers(staged, settings[:-1]):
+            append_settings(self.folder / SETTINGS_FILE, answers.read_text(encoding="utf-8"))
+            answers.unlink()
+            details.append(f"The answers are saved in {METER_FILES_FOLDER}/{SETTINGS_FILE}.")
+        os.link(staged, self.folder / name)
+        return [f"{name} is stored, with {meter_count} meter{'s' * (meter_count != 1)}.", *details]
+
+    def _needs_answers(self, staged: Path, settings: Sequence[InputFile]) -> bool:
+        try:
+            _check_meters(staged, settings, self.deployment)
+        except InputError:
+            return True
+        return False
+
+
+def _not_writable(error: OSError) -> Finding:
+    return Finding(METER_FILES_FOLDER, f"cannot be written ({error.strerror})")
+
+
+def _check_name(name: str, batch: Path) -> Finding | None:
+    if name[:1] in ".~" or not name.isprintable() or len(name.encode()) > _NAME_LENGTH_MAX:
+        return Finding("its name", "is hidden, too long or damaged", "rename it")
+    if not is_meter_file(name):
+        return Finding("its name", "is not that of a meter file")
+    if (batch / name).exists():
+        return Finding("its name", "is that of another file of this upload", "rename it")
+    return None
+
+
+def _fields(question: Question) -> list[Field]:
+    """Return the fields of a question. None is preselected, so that no guess passes unread."""
+    fields = []
+    for key, proposed in question.proposal.items():
+        if key == "columns":
+            for index, (header, role) in enumerate(proposed.items()):
+                fields.append(
+                    Field(f"column-{index}", header, question.hint(header, role), COLUMN_ROLES)
+                )
+        elif isinstance(proposed, bool):
+            hint = f"probably {'yes' if proposed else 'no'}"
+            fields.append(Field(key, KEY_QUESTIONS[key], hint, {"yes": "yes", "no": "no"}))
+        else:
+            choices = {choice: choice for choice in choices_of(key)}
+            fields.append(Field(key, KEY_QUESTIONS[key], f"probably {proposed}", choices))
+    return fields
+
+
+def _answers(question: Question, fields: Mapping[str, str]) -> dict[str, Any]:
+    """Return the keys of the setting; empty if a field is absent or invalid."""
+    answers: dict[str, Any] = {}
+    for key, proposed in question.proposal.items():
+        if key == "columns":
+            answers[key] = {
+                header: fields.get(f"column-{index}") for index, header in enumerate(proposed)
+            }
+        elif isinstance(proposed, bool):
+            answers[key] = {"yes": True, "no": False}.get(fields.get(key, ""))
+        else:
+            answers[key] = fields.get(key) or None
+    return answers if all(is_valid(key, value) for key, value in answers.items()) else {}
+
+
+def _check_meters(
+    path: Path, settings: Sequence[InputFile], deployment: DeploymentFile
+) -> tuple[int, list[str]]:
+    """Return the number of a file's meters, and lines with what was read and what is doubtful.
+
+    Raises
+    ------
+    InputError
+        The file is invalid, or has a member's reading with which no bill could be computed.
+    """
+    buses = tuple(bus for entry in deployment.process for bus in entry.buses)
+    options = MeterOptions(
+        zone=deployment.zone, names=buses, allows_gaps=True, tries_settings=False
+    )
+    diagnostics = Diagnostics()
+    data = read_meters([InputFile(path.name, path.read_bytes()), *settings], options, diagnostics)
+    known = {meter.name: meter for bus in buses if (meter := data.find(bus))}
+    for name, meter in known.items():
+        power_kw = np.nan_to_num([meter.import_kwh, meter.export_kwh]).max() / data.horizon.hours
+        if power_kw > (limit_kw := deployment.member_power_max_kw):
+            problem = f"has {power_kw:g} kW, but member_power_max_kw is {limit_kw:g}"
+            raise InputError([Finding(f"the meter {name}", problem, "check the unit of the file")])
+    lines = [*data.describe(), *map(str, diagnostics.warnings)]
+    if others := [name for name in data.meters if name not in known]:
+        lines.append(
+            f"No bus is named {format_names(others)}. Such a meter is billed only if members.csv "
+            "assigns it to a member."
+        )
+    return len(data.meters), lines
