@@ -130,8 +130,16 @@ def test_control_serves_the_prices_of_a_member_s_own_supplier(tmp_path):
     members = tmp_path / "members.csv"
     members.write_text("member,buy [EUR/kWh]\nhome-1,0.45\nhome-2,\nhome-3,\n")
     result = veilgrid.backtest(
-        write_community(tmp_path / "in", tables), "2024-05-04", members=members
+        write_community(tmp_path / "a", tables), "2024-05-04", members=members
     )
+    tables["contracts"] = pd.DataFrame({"supplier_buy [EUR/kWh]": {"home-1": 0.45}}).rename_axis(
+        "bus"
+    )
+    folder = write_community(tmp_path / "b", tables)
+    costs = [site.cost for site in veilgrid.backtest(folder, "2024-05-04").sites]
+    assert costs == pytest.approx([site.cost for site in result.sites], abs=0.015)
+    with pytest.raises(veilgrid.InputError, match="keep one of them"):
+        veilgrid.backtest(folder, "2024-05-04", members=members)
     cycles = result.batteries.cycles
     assert cycles["battery-1"] < 1e-6 < 1 < cycles["battery-2"]
     assert min(site.saving for site in result.sites) >= 0

@@ -23,6 +23,7 @@ from veilgrid.billing.totals import Flows, MeterSeries
 from veilgrid.control.flexibility.terms import Request, request_price
 from veilgrid.control.terms import SharingRules
 from veilgrid.errors import Finding, InputError
+from veilgrid.grid.contract import charges_of
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.scenario import Scenario
@@ -87,14 +88,18 @@ class Billing:
         bill = billed.total if is_shared else billed.alone
         by_interval = (billed.by_interval if is_shared else billed.alone_by_interval).sum(axis=0)
         by_interval[-1] += bill.sum() - by_interval.sum()
-        contract, devices = self._other_costs(flows)
         none = np.zeros_like(billed.flows.received)
+        energies = (
+            billed.flows if is_shared else billed.flows._replace(received=none, supplied=none)
+        )
+        contract, devices = self._other_costs(flows)
+        contract = contract + self._supplier_costs(energies)
         return Costs(
             bill,
             self.by_member(contract.sum(axis=1)),
             self.by_member(devices.sum(axis=1)),
             by_interval + (contract + devices).sum(axis=0),
-            billed.flows if is_shared else billed.flows._replace(received=none, supplied=none),
+            energies,
         )
 
     def with_requests(self, requests: Sequence[Request], stated_price: float) -> "Billing":
@@ -112,7 +117,19 @@ class Billing:
         terms = replace(self.terms, key="pro-rata", share_total=None)
         billed = member_costs(terms, self._readings_kwh(flows))
         bills = np.minimum(billed.by_interval.sum(axis=0), billed.alone_by_interval.sum(axis=0))
-        return np.asarray(bills + np.sum(self._other_costs(flows), axis=(0, 1)))
+        others = (*self._other_costs(flows), self._supplier_costs(billed.flows))
+        return np.asarray(bills + np.sum(others, axis=(0, 1)))
+
+    def _supplier_costs(self, energies: Flows) -> Floats:
+        """Return what suppliers in ``contracts.csv`` add to bills, (connection, interval)."""
+        period = self.period
+        names = [str(period.network.buses[bus].name) for bus in self.buses]
+        costs = np.zeros_like(energies.drawn)
+        for row, charges in enumerate(charges_of(period.contracts, names, period.buy, period.sell)):
+            if charges is not None:
+                costs[row] = charges.unshared_import * (energies.drawn - energies.received)[row]
+                costs[row] += charges.unshared_export * (energies.fed_in - energies.supplied)[row]
+        return costs / 1e3
 
     def _readings_kwh(self, flows: FlowRecord) -> Floats:
         """Return the readings with the resolution that ``meters.csv`` has."""
@@ -182,11 +199,23 @@ def open_billing(
             f"gives {format_names(own)} own prices; their difference from the common tariff is "
             "counted on all energy at the meter, also on shared energy"
         )
-        advice = "if it applies only to energy that is not shared, state the prices in --members"
+        advice = "for energy that is not shared, use the columns supplier_buy and supplier_sell"
         diagnostics.add_warning("contracts.csv", problem, advice)
+    _check_one_supplier(period, terms, str(members))
     warnings = price_warnings(buy, sell, price, price_rule, rules.network_fee, period.currency)
     buses = tuple(names[meter] for meter in meters)
     return Billing(period, terms, buses, (*diagnostics.warnings, *warnings))
+
+
+def _check_one_supplier(period: Scenario, terms: BillingTerms, members: str) -> None:
+    """Reject a supplier's price that both the table of members and the scenario state."""
+    contracts = {str(contract.bus): contract for contract in period.contracts}
+    for own in (own for member in terms.members for own in member.assignments):
+        for price in ("buy", "sell"):
+            stated = getattr(contracts.get(own.meter), f"supplier_{price}", None)
+            if stated is not None and getattr(own, price) is not None:
+                problem = f"gives {own.meter} a price {price}, as supplier_{price} does"
+                raise InputError([Finding(members, problem, "keep one of them")])
 
 
 def _contract_costs(period: Scenario, net_mw: Floats) -> Floats:

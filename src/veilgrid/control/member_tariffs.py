@@ -4,8 +4,9 @@ The bill's :class:`~veilgrid.billing.rates.RateTable` is the one model of a memb
 module copies what differs from the community's prices into the contract of the member's site.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
+from typing import Any, Final
 
 import numpy as np
 
@@ -14,6 +15,15 @@ from veilgrid.billing.terms import BillingTerms
 from veilgrid.grid.contract import Contract
 from veilgrid.grid.network import BusId, Floats
 from veilgrid.scenario.scenario import Scenario
+
+_FIELDS: Final = {
+    "buy": "supplier_buy",
+    "sell": "supplier_sell",
+    "price": "received_price",
+    "credit_price": "supplied_price",
+    "network_fee": "sharing_fee",
+}
+"""The field of `Contract` for each price of a member's rates."""
 
 
 def with_member_tariffs(
@@ -28,43 +38,46 @@ def with_member_tariffs(
     sites
         The bus of each of the terms' connections.
     """
-    table = RateTable(terms)
+    table, parts = RateTable(terms), terms.connection_parts()
     period = slice(first, first + terms.horizon.interval_count)
     contracts = {str(contract.bus): contract for contract in scenario.contracts}
-    weights = terms.connection_parts()
     for site in dict.fromkeys(sites):
         rows = [row for row, name in enumerate(sites) if name == site]
-        own = [_own_prices(table, row) for row in rows]
-        fields = {}
-        for name in own[0]:
-            # Of several members that share a meter, the largest part decides.
-            largest = weights[rows].argmax(axis=0)[np.newaxis]
-            prices = np.take_along_axis(np.array([entry[name] for entry in own]), largest, 0)[0]
-            if not np.isnan(prices).all():
-                series = np.full(scenario.horizon.interval_count, np.nan)
-                series[period] = 1e3 * prices
-                fields[name] = np.nan_to_num(series) if name.endswith("_surcharge") else series
-        if fields:
+        # Of several members that share a meter, the largest part decides.
+        deciding = parts[rows].argmax(axis=0)[np.newaxis]
+        for column, field in _FIELDS.items():
+            stated = np.array([_stated_prices(table, row, column) for row in rows])
+            prices = np.full(scenario.horizon.interval_count, np.nan)
+            prices[period] = 1e3 * np.take_along_axis(stated, deciding, axis=0)[0]
+            if np.isnan(prices).all():
+                continue
             contract = contracts.get(site, Contract(bus=BusId(site)))
-            contracts[site] = replace(contract, **fields)  # type: ignore[arg-type]
+            if column in ("buy", "sell"):
+                # What the site's contract adds to the common tariff is due besides the bill.
+                common, own = getattr(scenario, column), getattr(contract, column)
+                extra = 0.0 if own is None else own - common
+                prices = np.where(np.isnan(prices), common, prices) + extra
+            changes: dict[str, Any] = {field: prices}
+            contracts[site] = replace(contract, **changes)
     return replace(scenario, contracts=tuple(contracts.values()))
 
 
-def _own_prices(table: RateTable, row: int) -> dict[str, Floats]:
-    """Return the fields of `Contract` for one connection, per kWh; NaN where it has none."""
-    rates = table.of_connection(row)
+def with_supplier_prices(scenario: Scenario, public: Scenario, buses: Collection[str]) -> Scenario:
+    """Copy the suppliers' prices of some buses from a scenario of the same day, unless stated."""
+    contracts = {str(contract.bus): contract for contract in scenario.contracts}
+    for source in (contract for contract in public.contracts if contract.bus in buses):
+        for field in ("supplier_buy", "supplier_sell"):
+            contract = contracts.get(source.bus, Contract(bus=source.bus))
+            if getattr(source, field) is not None and getattr(contract, field) is None:
+                contracts[source.bus] = replace(contract, **{field: getattr(source, field)})
+    return replace(scenario, contracts=tuple(contracts.values()))
 
-    def where_stated(name: str, prices: Floats) -> Floats:
-        result = np.full(len(prices), np.nan)
-        for own in table.connections[row].assignments:
-            if getattr(own, name) is not None:
-                result[own.first : own.end] = prices[own.first : own.end]
-        return result
 
-    return {
-        "unshared_import_surcharge": where_stated("buy", rates.buy - table.buy),
-        "unshared_export_surcharge": where_stated("sell", table.sell - rates.sell),
-        "received_price": where_stated("price", rates.price),
-        "supplied_price": where_stated("credit_price", rates.credit_price),
-        "sharing_fee": where_stated("network_fee", rates.network_fee),
-    }
+def _stated_prices(table: RateTable, row: int, column: str) -> Floats:
+    """Return one of a connection's own prices per kWh; NaN where the community's applies."""
+    billed: Floats = getattr(table.of_connection(row), column)
+    prices = np.full(len(billed), np.nan)
+    for own in table.connections[row].assignments:
+        if getattr(own, column) is not None:
+            prices[own.first : own.end] = billed[own.first : own.end]
+    return prices

@@ -21,6 +21,7 @@ import msgspec
 import numpy as np
 
 from veilgrid.control.bid import with_sharing_rules
+from veilgrid.control.member_tariffs import with_supplier_prices
 from veilgrid.deploy.daily.calendar import (
     horizon_on,
     scenario_on,
@@ -82,7 +83,7 @@ def snapshot_at_gate_closure(
     """Return the settings of a planning run, with a snapshot of the data that survives a restart.
 
     The ``inputs`` of the run replace the horizon and the tariff, and the charter's ``public``
-    scenario replaces the network.
+    scenario replaces the network and supplies the prices of the members' own suppliers.
 
     Raises
     ------
@@ -115,6 +116,7 @@ def snapshot_at_gate_closure(
         )
         if public is not None:
             scenario = _on_network(scenario, public.network, settings.me.buses)
+            scenario = with_supplier_prices(scenario, public, settings.me.buses)
         for warning in dict.fromkeys(scenario.remarks):
             _log.info("%s: %s", planning_run.name, warning)
         try:

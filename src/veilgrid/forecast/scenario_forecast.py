@@ -27,7 +27,7 @@ SeriesKey = tuple[str, str]
 
 DEVICE_SERIES: Final = ("available_mw", "heat_mw")
 LOAD_SERIES: Final = ("load_p_mw", "load_q_mvar")
-_PRICES: Final = ("buy", "sell", "import_fee", "export_fee")
+_PRICES: Final = ("buy", "sell", "import_fee", "export_fee", "supplier_buy", "supplier_sell")
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -27,7 +27,7 @@ from veilgrid.grid.site import Site
 
 CONTRACT_PRICES: Final = (
     *("buy", "sell", "import_fee", "export_fee"),
-    *("unshared_import_surcharge", "unshared_export_surcharge"),
+    *("supplier_buy", "supplier_sell"),
     *("received_price", "supplied_price", "sharing_fee"),
 )
 """The fields of :class:`Contract` that are series of prices."""
@@ -43,9 +43,9 @@ class Contract:
         The site's own tariff, or ``None`` for the substation's.
     import_fee, export_fee : (interval,), currency/MWh, or None
         Grid fees, taxes and levies on the site's import and export, or ``None``.
-    unshared_import_surcharge, unshared_export_surcharge : (interval,), currency/MWh, or None
-        What the site's own supplier makes energy that is not shared dearer than the common tariff.
-        A plan does not know how much is shared, so it counts them on all energy.
+    supplier_buy, supplier_sell : (interval,), currency/MWh, or None
+        The prices that replace these for energy that is not shared. A plan does not know how much
+        is shared, so it counts them on all energy.
     received_price, supplied_price, sharing_fee : (interval,), currency/MWh, or None
         The site's own prices of shared energy and its fee on it; NaN where the community's apply.
     peak_price : currency/MW, >= 0
@@ -68,8 +68,8 @@ class Contract:
     sell: Floats | None = field(default=None, repr=False)
     import_fee: Floats | None = field(default=None, repr=False)
     export_fee: Floats | None = field(default=None, repr=False)
-    unshared_import_surcharge: Floats | None = field(default=None, repr=False)
-    unshared_export_surcharge: Floats | None = field(default=None, repr=False)
+    supplier_buy: Floats | None = field(default=None, repr=False)
+    supplier_sell: Floats | None = field(default=None, repr=False)
     received_price: Floats | None = field(default=None, repr=False)
     supplied_price: Floats | None = field(default=None, repr=False)
     sharing_fee: Floats | None = field(default=None, repr=False)
@@ -153,10 +153,8 @@ def _charges(contract: Contract, buy: Floats, sell: Floats) -> Charges:
     site_sell = sell if contract.sell is None else contract.sell
     import_fee = 0.0 if contract.import_fee is None else contract.import_fee
     export_fee = 0.0 if contract.export_fee is None else contract.export_fee
-    unshared_import, unshared_export = (
-        0.0 if surcharge is None else surcharge
-        for surcharge in (contract.unshared_import_surcharge, contract.unshared_export_surcharge)
-    )
+    unshared_import = 0.0 if contract.supplier_buy is None else contract.supplier_buy - site_buy
+    unshared_export = 0.0 if contract.supplier_sell is None else site_sell - contract.supplier_sell
     return Charges(
         import_price=site_buy - buy + import_fee + unshared_import,
         export_price=capped_sell_price(buy, sell) - site_sell + export_fee + unshared_export,

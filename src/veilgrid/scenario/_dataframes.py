@@ -8,7 +8,7 @@ import pandas as pd
 
 from veilgrid.errors import Finding, ScenarioError
 from veilgrid.scenario.files.branches import BRANCH_COLUMNS
-from veilgrid.scenario.files.contracts import CONTRACT_COLUMNS
+from veilgrid.scenario.files.contracts import CONTRACT_COLUMNS, SUPPLIER_PRICES
 from veilgrid.scenario.files.devices import DEVICE_COLUMNS, EXTRA_DEVICE_COLUMNS
 from veilgrid.scenario.load import FILES
 from veilgrid.scenario.settings import toml_line
@@ -20,6 +20,7 @@ NUMERIC_COLUMNS = (
     *DEVICE_COLUMNS[3:],
     *EXTRA_DEVICE_COLUMNS,
     *CONTRACT_COLUMNS[1:],
+    *SUPPLIER_PRICES,
 )
 INDEX_COLUMNS = {"buses": "bus", "devices": "device", "contracts": "bus"}
 

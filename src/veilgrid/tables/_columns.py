@@ -30,6 +30,8 @@ _FRACTION_SUFFIXES: Final = re.compile("probability|reliability|weight|efficienc
 _PRICE_UNIT_KINDS: Final = {
     "buy": "price",
     "sell": "price",
+    "supplier_buy": "price",
+    "supplier_sell": "price",
     "cost_linear": "price",
     "import_fee": "price",
     "export_fee": "price",

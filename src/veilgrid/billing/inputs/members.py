@@ -160,6 +160,8 @@ def read_contracts(
                 diagnostics.add_warning(where, f"is {role!r} and is ignored", "write producer")
             else:
                 roles[meter] = _IS_PRODUCER[fold_name(role)]
+    if is_local:
+        _warn_of_spellings(entries, file.name, diagnostics)
     billed = [entry for entry in entries if entry.assignment.first < entry.assignment.end]
     _check_overlaps(billed, file.name, diagnostics)
     raise_errors(diagnostics)
@@ -185,6 +187,16 @@ def read_contracts(
         advance_cents=advances,
         columns=tuple(f"{names[role][0]} of --members" for role in rates),
     )
+
+
+def _warn_of_spellings(entries: Sequence[_Entry], file: str, diagnostics: Diagnostics) -> None:
+    first_names: dict[str, str] = {}
+    for entry in entries:
+        first = first_names.setdefault(fold_name(entry.member), entry.member)
+        if first != entry.member:
+            problem = f"bills {entry.member} and {first} as two members"
+            advice = "if they are one, spell the name alike in all rows"
+            diagnostics.add_warning(f"{file} row {entry.line}", problem, advice)
 
 
 def _advance_cents(

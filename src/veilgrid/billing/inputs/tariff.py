@@ -73,7 +73,10 @@ def read_tariff_rates(
         prices = prices_of(grid_file, replace(source, ignore=list(headers.values())), diagnostics)
         _check_plausible(grid_file.name if grid_file else "--buy", prices, currency, diagnostics)
         rates = dict(zip(_GRID_ROLES, prices, strict=True))
-    for role, values in _values(table, headers, currency, defaults, diagnostics).items():
+    filled = {r: h for r, h in headers.items() if any(row.cells[h] for row in table.rows)}
+    for header in [header for header in headers.values() if header not in filled.values()]:
+        diagnostics.add_warning(f"{table.file} column {header}", "is empty and is not used")
+    for role, values in _values(table, filled, currency, defaults, diagnostics).items():
         # The column takes the place of both prices, so that its times are read in the same way.
         cells = [f"{value:.{PRICE_DECIMALS}f}" for value in values]
         added = {f"{name} [{currency}/kWh]": cells for name in _GRID_ROLES}

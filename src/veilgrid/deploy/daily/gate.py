@@ -20,6 +20,7 @@ from veilgrid.deploy.daily.derive import (
     first_group,
     run_topic,
 )
+from veilgrid.deploy.daily.member_prices import with_member_prices
 from veilgrid.deploy.daily.messages import DailyInputs, Declaration, OperatorInputs, Reading
 from veilgrid.deploy.daily.ports import PlanningJob, PlanningPorts, PlanRequest
 from veilgrid.deploy.daily.prices import day_terms, inputs_topic, runs_of
@@ -33,6 +34,7 @@ from veilgrid.deploy.log.view import add_days
 from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.state import DAILY_INPUTS, DATA_SNAPSHOTS, PLANS, SKIPPED_INPUTS, StateError
 from veilgrid.machine import Compute, Effect
+from veilgrid.scenario.scenario import Scenario
 
 _SMALL_GROUP_TIMEOUTS: Final = 10
 """The parties wait this many timeouts for a group that is large enough."""
@@ -204,7 +206,7 @@ class Gate:
                 self._log.submit(Submit(topic, progress.declaration))
             elif alarm.is_due(progress.declare_s):
                 progress.declare_s = math.inf
-                arguments = run, inputs, day_terms(state, run.day).typical
+                arguments = run, inputs, self._public_scenario(run, inputs)
                 job = PlanningJob("declare", run.run_id)
                 effects.append(Compute(job, self._ports.declare, arguments))
         if self._me.role == "party":
@@ -289,5 +291,14 @@ class Gate:
             run=progress.run,
             until_s=progress.window.end_s,
             daily_inputs=daily_inputs,
-            typical=day_terms(self._log.state, progress.run.day).typical,
+            typical=self._public_scenario(
+                progress.run, daily_inputs.inputs if daily_inputs else None
+            ),
         )
+
+    def _public_scenario(self, run: PlanningRun, inputs: OperatorInputs | None) -> Scenario:
+        """Return the charter's network and, for a site, its members' own prices."""
+        typical = day_terms(self._log.state, run.day).typical
+        if inputs is None or self._me.role != "site":
+            return typical
+        return with_member_prices(typical, self._log.state.charter_on(run.day), inputs)

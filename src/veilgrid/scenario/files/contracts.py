@@ -30,10 +30,13 @@ from veilgrid.tables.reader import (
 )
 
 FILE = "contracts.csv"
-PRICES = ("buy", "sell", "import_fee", "export_fee")
+_STANDARD_PRICES = ("buy", "sell", "import_fee", "export_fee")
+SUPPLIER_PRICES = ("supplier_buy", "supplier_sell")
+"""The prices of energy that is not shared, which are written only where a contract has them."""
+PRICES = (*_STANDARD_PRICES, *SUPPLIER_PRICES)
 """The columns that can also be time series in a separate file, such as ``buy.csv``."""
 CONTRACT_COLUMNS = (
-    *("bus", *PRICES, "peak_price"),
+    *("bus", *_STANDARD_PRICES, "peak_price"),
     *("peak_reached_mw", "import_max_mw", "export_max_mw"),
 )
 """The standard columns. ``peak_reached_mw`` is the peak of the billing period so far."""
@@ -52,11 +55,10 @@ CONTRACT_FILES = (FILE, *(f"{price}.csv" for price in PRICES), *LIMIT_FILES, ENV
 def read_contracts(draft: PartialScenario) -> tuple[Contract, ...]:
     """Read all contracts and report every error."""
     fields_by_bus: dict[str, dict[str, Any]] = {}
-    table = draft.read_entity_table(
-        FILE, CONTRACT_COLUMNS[:1], (*CONTRACT_COLUMNS[1:], *PHASE_COLUMNS)
-    )
+    optional = (*CONTRACT_COLUMNS[1:], *PHASE_COLUMNS, *SUPPLIER_PRICES)
+    table = draft.read_entity_table(FILE, CONTRACT_COLUMNS[:1], optional)
     if table is not None:
-        check_unknown_columns(table, (*CONTRACT_COLUMNS, *PHASE_COLUMNS), draft.diagnostics)
+        check_unknown_columns(table, ("bus", *optional), draft.diagnostics)
         bus_names = [str(bus.name) for bus in draft.buses or ()]
         normalise_spellings(table, "bus", bus_names, draft.diagnostics)
         _read_rows(draft, table, fields_by_bus)
@@ -97,7 +99,7 @@ def _read_rows(
                 )
             elif phase in PHASES:
                 contract_fields["phase"] = phase
-        for column in (*CONTRACT_COLUMNS[1:], "fuse_a"):
+        for column in (*CONTRACT_COLUMNS[1:], "fuse_a", *SUPPLIER_PRICES):
             text, location = row.cells.get(column, ""), table.cell_location(row.line, column)
             if not text:
                 continue
@@ -232,21 +234,24 @@ def format_contracts(scenario: ScenarioData) -> dict[str, str]:
     has_phase_columns = any(
         contract.phase or contract.fuse_a < np.inf for contract in scenario.contracts
     )
-    rows = []
-    for contract in scenario.contracts:
-        cells: list[object] = [contract.bus]
-        for price in PRICES:
-            series: Floats | None = getattr(contract, price)
-            if series is not None and np.any(series != series[0]):
-                varying[price][str(contract.bus)] = series
-                series = None
-            cells.append("" if series is None else format_number(float(series[0])))
-        numbers = [getattr(contract, column) for column in CONTRACT_COLUMNS[len(cells) :]]
-        phase_cells = (contract.phase, format_number(contract.fuse_a)) if has_phase_columns else ()
-        rows.append((*cells, *map(format_number, numbers), *phase_cells))
-    files = {
-        FILE: csv_text((*CONTRACT_COLUMNS, *(PHASE_COLUMNS if has_phase_columns else ())), rows)
-    }
+    header = [*CONTRACT_COLUMNS, *(PHASE_COLUMNS if has_phase_columns else ())]
+    header += [
+        price
+        for price in SUPPLIER_PRICES
+        if any(getattr(contract, price) is not None for contract in scenario.contracts)
+    ]
+
+    def cell(contract: Contract, column: str) -> object:
+        value = getattr(contract, column)
+        if column not in PRICES:
+            return value if isinstance(value, str) else format_number(value)
+        if value is not None and np.any(value != value[0]):
+            varying[column][str(contract.bus)] = value
+            return ""
+        return "" if value is None else format_number(float(value[0]))
+
+    rows = [[cell(contract, column) for column in header] for contract in scenario.contracts]
+    files = {FILE: csv_text(header, rows)}
     files |= {f"{price}.csv": format_series(series) for price, series in varying.items() if series}
     for file, field in LIMIT_FILES.items():
         limits = {str(contract.bus): getattr(contract, field) for contract in scenario.contracts}

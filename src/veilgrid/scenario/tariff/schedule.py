@@ -27,6 +27,7 @@ _DAY: Final = 1440
 _WEEK: Final = 7 * _DAY
 _CLOCK: Final = re.compile(r"(\d\d?)(?::([0-5]\d)(?::00)?)?")
 _DATE: Final = re.compile(r"\d+[-./]\d+[-./]\d+")
+_REMARK: Final = re.compile("note|remark|comment|label|name|descr|bemerk|kommentar|bezeich|hinweis")
 _PARSERS: Final = {"days": parse_weekdays, "months": parse_months}
 _EXAMPLES: Final = {"days": "Mon-Fri or Sat, Sun", "months": "Oct-Mar or Jun, Jul"}
 _CERTAIN_HEADERS: Final = ("days", "months", "season", "seasons", "saison", "jahreszeit")
@@ -197,7 +198,8 @@ def find_schedule(
     for header in table.header:
         cells = [cell for row in table.rows if (cell := row.cells[header])]
         has_text = not any(isfinite(parse_quantity(cell)[0]) for cell in cells)
-        if cells and has_text and header not in (*headers.values(), *times):
+        is_known = header in (*headers.values(), *times) or _REMARK.match(fold_name(header))
+        if cells and has_text and not is_known:
             # It may be a condition, such as a holiday, without which the prices would be wrong.
             advice = "beside prices, a schedule has the columns days, months, time, end and date"
             where = table.cell_location(table.header_line, header)
