@@ -13,7 +13,6 @@ from veilgrid.ledger.day.attestation import (
 from veilgrid.ledger.day.client import RETRY_TIMER, LedgerMembership
 from veilgrid.ledger.day.messages import Challenge, EvidenceResponse
 from veilgrid.ledger.day.operations import Admit
-from veilgrid.ledger.day.state import LedgerState
 from veilgrid.machine import Effect, Event, NodeId, Received, Send, TimerFired
 
 NONCE = bytes(range(32))
@@ -36,7 +35,7 @@ class Inner:
 
     def __init__(self) -> None:
         self.view = SimpleNamespace(is_open=True, excluded={})
-        self.replica = SimpleNamespace(service=SimpleNamespace(state=LedgerState()))
+        self.admissions = {}
         self.said: list[Admit] = []
         self.clients = self
 

@@ -24,6 +24,7 @@ from veilgrid.masked.masking.dense_solver import DenseSolution, DenseSolver, qua
 from veilgrid.masked.masking.site_problem import site_form
 from veilgrid.masked.masking.transform import FULL_MASKING
 from veilgrid.masked.messages import ProblemData, SolutionMessage
+from veilgrid.masked.plain_ledger import LedgerRun, plan_rejection_reason, sign_plan
 from veilgrid.masked.scheme import IterationTrace, plan_masked
 from veilgrid.masked.task import (
     COMMITMENT_DOMAIN,
@@ -40,7 +41,6 @@ from veilgrid.masked.task import (
     with_linear,
 )
 from veilgrid.masked.validator import GAP_TOLERANCE, recompute_rent, verify_solution
-from veilgrid.masked.variants.plain_ledger import LedgerRun, plan_rejection_reason, sign_plan
 from veilgrid.masked.worker import decode_problem
 from veilgrid.qp.problem import QuadraticProgram
 from veilgrid.qp.solve import SolveSettings, solve

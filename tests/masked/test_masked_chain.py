@@ -1,19 +1,14 @@
 """A planned day on its ledger: worker assignment, votes, payments and a verifiable export."""
 
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 import msgspec
-import numpy as np
 import pytest
 
 from tests.masked.test_masked import LIAR, SIX, six_bus, watched_run, without_choice
 from tests.masked.test_masked import SHORT as FEW
-from tests.masked.test_masked_neighbour import SHORT
 from veilgrid.coordination.baselines import plan_central
-from veilgrid.coordination.coordinator import Penalties
-from veilgrid.coordination.outcome import Progress, RunStatus
-from veilgrid.coordination.site_step import SiteSolutions
+from veilgrid.coordination.outcome import RunStatus
 from veilgrid.errors import RunAborted
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.ledger.day.client import client_of
@@ -32,11 +27,9 @@ from veilgrid.ledger.day.operations import (
 from veilgrid.ledger.pbft.export import ExportFile, check_export
 from veilgrid.ledger.pbft.service import SYSTEM_PREFIX, Record
 from veilgrid.masked.messages import AgreedPayments
+from veilgrid.masked.plain_ledger import LedgerRun, open_plaintext_ledger
 from veilgrid.masked.scheme import plan_masked
 from veilgrid.masked.task import ValidatorSet
-from veilgrid.masked.variants._worker_pool import InjectedFaults
-from veilgrid.masked.variants.masked_consensus import plan_masked_consensus
-from veilgrid.masked.variants.plain_ledger import LedgerRun, RecordingSolver, open_plaintext_ledger
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.secret import SeededRandomness
 
@@ -153,16 +146,6 @@ def test_a_silent_site_is_recorded_as_absent() -> None:
     assert {op.participant for op in absent} == {client_of(str(day.sites[3].name))}
 
 
-def test_days_in_the_published_form_are_recorded_too() -> None:
-    day, limits = SIX.day(), Limits.of(SIX.network)
-    few, misconduct = replace(SHORT, iteration_count_max=3), InjectedFaults(silent_from={3: 3})
-    outcome = plan_masked_consensus(day, limits, SeededRandomness(1), few, faults=misconduct)
-    assert outcome.excluded == (3,)
-    chain = outcome.coordination.ledger
-    chain.record_settlement({str(site.name): 0 for site in day.sites})
-    assert check_export(chain.export(), "ledger.json").problems == ()
-
-
 def test_a_refused_plan_of_the_plain_ledger_is_on_record() -> None:
     day, limits = SIX.day(), Limits.of(SIX.network)
     lazy = replace(plan_central(day, limits), setpoints=list(day.uncontrolled))
@@ -172,41 +155,6 @@ def test_a_refused_plan_of_the_plain_ledger_is_on_record() -> None:
     ledger_entries = entries(run.run(day, limits).ledger.export())
     votes = [op.is_accepted for _, op, _ in ledger_entries if isinstance(op, Approve)]
     assert votes == [False] * 3 + [True] * 3
-
-
-def test_every_iterate_of_neighbours_is_on_record() -> None:
-    outcome = plan_day(SIX.day(), "neighbour-ledger", randomness=SeededRandomness(1))
-    steps = [op for _, op, _ in entries(outcome.ledger) if isinstance(op, ProposeIteration)]
-    assert len(steps) == outcome.outcome.iteration_count
-    assert len({op.digest for op in steps}) == len(steps)
-    assert steps[-1].is_last
-    assert steps[-1].primal_residual == int(outcome.outcome.history[-1].primal * 1e9)
-
-
-def test_an_iterate_that_misses_its_bid_is_refused() -> None:
-    """Without a ledger, neighbours do not detect this manipulation."""
-    day, limits = SIX.day(), Limits.of(SIX.network)
-    chain = open_plaintext_ledger(day, ValidatorSet(), SeededRandomness(1))
-    with ThreadPoolExecutor(1) as pool:
-        metric = Penalties.of(day, limits, 1.5, 0.5)
-        iterates = RecordingSolver(day, metric, pool, chain)
-    members = [day.sites[i] for i in day.flexible]
-    x = [site.uncontrolled for site in members]
-    submitted = SiteSolutions(
-        x,
-        np.array([site.demand_p(each) for site, each in zip(members, x, strict=True)]),
-        np.array([site.demand_q(each) for site, each in zip(members, x, strict=True)]),
-    )
-    iterates.set_solutions(submitted)
-    iterates.set_progress(Progress(1, 0.1, 0.1, 0.0))
-    iterates.record_iteration(is_last=False)
-    less = submitted.demand_p.copy()
-    less[0] -= 1e-3
-    iterates.set_solutions(submitted._replace(demand_p=less))
-    iterates.set_progress(Progress(2, 0.1, 0.1, 0.0))
-    with pytest.raises(RunAborted) as caught:
-        iterates.record_iteration(is_last=False)
-    assert caught.value.culprit == str(members[0].name)
 
 
 def test_a_rejected_operation_ends_the_day() -> None:

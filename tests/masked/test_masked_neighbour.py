@@ -1,237 +1,181 @@
-"""Masked days with coordination between neighbours, whose problems third parties solve."""
+"""Days without a coordinator, in one process: the layers change no plan and let no lie through."""
 
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
-from functools import cache
-
+import msgspec
 import numpy as np
 import pytest
-from scipy import sparse
 
-from tests.masked.test_masked import LIAR, SIX, gap_to_central, liars, plain_answers, yingkou
-from veilgrid.coordination import site_step
-from veilgrid.coordination.coordinator import BalancingMode, Penalties, PricesAndTargets
-from veilgrid.coordination.loop import (
-    LocalSubproblemSolver,
-    SubproblemKind,
-    coordinate,
-    exclude_site,
-)
-from veilgrid.coordination.neighbour import _site
-from veilgrid.coordination.neighbour.local_problem import Targets
-from veilgrid.coordination.neighbour.scheme import (
-    ConsensusSettings,
-    NeighbourSettings,
-    plan_neighbour,
-)
-from veilgrid.coordination.outcome import RunStatus
-from veilgrid.coordination.site_step import SiteSolutions
-from veilgrid.errors import InputError, RunAborted
+from tests.support.small_feeder import SUBSTATION, small_day
+from veilgrid.coordination.baselines import plan_central, plan_standalone
+from veilgrid.coordination.neighbour.stopping import NeighbourSettings
+from veilgrid.coordination.outcome import Interrupted, RunStatus
+from veilgrid.errors import InputError
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.ledger.neighbour.application import Fault
 from veilgrid.ledger.pbft.export import check_export
-from veilgrid.masked.in_memory import MaskedSettings
-from veilgrid.masked.masking.dense_solver import DenseSolution
-from veilgrid.masked.masking.transform import FULL_MASKING, MaskOptions
-from veilgrid.masked.scheme import IterationTrace, plan_masked
-from veilgrid.masked.task import WorkerSolution
-from veilgrid.masked.variants._worker_pool import InjectedFaults
-from veilgrid.masked.variants.masked_consensus import ConsensusTrace, plan_masked_consensus
+from veilgrid.masked.neighbour.scheme import fix_at_setpoints, plan_verified
 from veilgrid.plan.pipeline import plan_day
-from veilgrid.qp.problem import QuadraticProgram
-from veilgrid.qp.solve import RepeatedSolver, SolveSettings, solve
+from veilgrid.plan.settlement import settle
 from veilgrid.secret import SeededRandomness
-from veilgrid.study.leakage.unmasking import slacks
-from veilgrid.study.simulation.adversaries import role_factories
 from veilgrid.study.simulation.faults import ByzantineNode
+from veilgrid.study.simulation.neighbour_adversaries import SITE_KINDS, byzantine_roles
 
-PLAIN = MaskOptions()
-SHORT = ConsensusSettings(iteration_count_max=12, local_tolerance=1e-12)
-"""The released settings need thousands of iterations; each one is a test by itself."""
-
-
-def planned(scenario, coordination, options=PLAIN, **more):
-    day, limits = scenario.day(), Limits.of(scenario.network)
-    seen: list[IterationTrace] = []
-    edges: list[ConsensusTrace] = []
-    draw = SeededRandomness(7)
-    if isinstance(coordination, ConsensusSettings):
-        settings = MaskedSettings(options=options)
-        outcome = plan_masked_consensus(
-            day, limits, draw, coordination, settings, on_trace=edges.append, **more
-        )
-    else:
-        settings = MaskedSettings(exchange=coordination, options=options)
-        outcome = plan_masked(day, limits, draw, settings, on_trace=seen.append, **more)
-    return day, limits, outcome, seen, edges
+DAY = small_day()
+CONGESTED = small_day(0.981)
+BUSES = [str(site.name) for site in DAY.sites]
+INNER = "b"
 
 
-@cache
-def published(options: MaskOptions):
-    return planned(SIX, SHORT, options)
+def run(*liars: tuple[str, str], day=DAY, **options):
+    nodes = [ByzantineNode(node=node, kind=kind, since=2) for node, kind in liars]
+    roles = byzantine_roles(nodes)
+    return plan_verified(day, Limits.of(day.network), SeededRandomness(1), roles=roles, **options)
 
 
-@pytest.fixture(scope="module")
-def swept():
-    return planned(SIX, NeighbourSettings())
+def optimum(day, excluded) -> float:
+    alone = plan_standalone(day).setpoints
+    fixed = fix_at_setpoints(day, {bus: alone[bus] for bus in excluded})
+    return day.cost(plan_central(fixed, Limits.of(day.network)).setpoints)
 
 
-def test_a_day_swept_masked_ends_at_the_optimum(swept) -> None:
-    day, limits, outcome, seen, _ = swept
-    plan = outcome.coordination
+def assert_right(plan, day=DAY) -> None:
+    """The plan is optimal without the excluded sites, and the ledger has its settlement."""
     assert plan.status is RunStatus.CONVERGED
-    assert plan.iteration_count <= 150
-    assert abs(gap_to_central(day, limits, outcome)) <= 2e-4
-    assert not outcome.rejected_workers
-    assert not outcome.excluded
-    assert [entry.iteration for entry in plan.history] == list(range(1, plan.iteration_count + 1))
-    assert {entry.kind for entry in seen} == {"tariff", "near"}
+    assert day.cost(plan.setpoints) == pytest.approx(optimum(day, plan.excluded), rel=2e-4)
+    assert Limits.of(day.network).excess(day.flows(plan.setpoints)).max() <= 1e-6
+    alone = plan_standalone(day).setpoints
+    prices = plan.price_p, plan.price_q
+    accounts = settle(day, plan.setpoints, alone, *prices, 0.0, excluded=plan.excluded).accounts
+    recorded = plan.ledger.validator.view.result.payments
+    assert sum(recorded) == 0
+    assert recorded == pytest.approx([account.payment for account in accounts], abs=100)
+    for bus, account in enumerate(accounts):
+        if account.site != SUBSTATION:
+            assert account.cost <= account.cost_alone + 100
+            assert bus not in plan.excluded or abs(account.cost - account.cost_alone) <= 1
 
 
-def test_swept_iterates_are_those_of_plain_subproblems(swept) -> None:
-    """The test oracle is the same as for exchange ADMM."""
-    day, limits, _, seen, _ = swept
-    near = [entry for entry in seen if entry.kind == "near"]
-    assert len(near) > 10
-    for kind, masked, plain, _ in plain_answers(day, limits, near[:20], NeighbourSettings()):
-        assert kind == "near"
-        assert masked == pytest.approx(plain, abs=1e-6)
+@pytest.mark.parametrize(
+    ("coordination", "worker_count"), [("neighbour", 2), ("published", 2), ("neighbour", 0)]
+)
+def test_an_honest_day_ends_at_the_optimum(coordination, worker_count) -> None:
+    def check_workers_did_the_solving(day) -> None:
+        assert day.workers["worker-2"]._customers[f"site:{INNER}"].answer
+
+    settings = NeighbourSettings(coordination=coordination)
+    inspect = check_workers_did_the_solving if worker_count else None
+    outcome = run(settings=settings, worker_count=worker_count, inspect=inspect)
+    assert_right(outcome.coordination)
+    assert (outcome.faults, outcome.banned_workers) == ({}, ())
+    assert outcome.coordination.is_traffic_measured
 
 
-def exact(program: QuadraticProgram, _backend: str, _settings: SolveSettings) -> RepeatedSolver:
-    return RepeatedSolver(program, "clarabel", SolveSettings(tolerance=1e-12))
+@pytest.mark.parametrize("kind", SITE_KINDS)
+def test_a_deviating_inner_site_is_excluded_and_the_others_finish(kind: str) -> None:
+    outcome = run((f"site:{INNER}", kind))
+    fault = Fault.SILENT if kind in ("silent", "no-bid", "denying") else Fault.FALSIFIED
+    assert {bus: fault for bus, (fault, _) in outcome.faults.items()} == {INNER: fault}
+    assert outcome.banned_workers == ()
+    assert_right(outcome.coordination)
 
 
-def test_the_whole_run_is_that_of_neighbours_who_solve_for_themselves(monkeypatch) -> None:
-    """Best responses are not unique. Given the same ones, all iterates are equal."""
-    monkeypatch.setattr(site_step, "RepeatedSolver", exact)
-    settings = NeighbourSettings(iteration_count_max=15)
-    day, limits, outcome, seen, _ = planned(SIX, settings)
-    first, members = seen[0], [day.sites[i] for i in day.flexible]
-
-    class Replayed(LocalSubproblemSolver):
-        def solve(
-            self, kind: SubproblemKind, iterate: PricesAndTargets, iteration: int
-        ) -> SiteSolutions:
-            result = super().solve(kind, iterate, iteration)
-            if kind is not SubproblemKind.TARIFF_RESPONSE:
-                return result
-            local = [
-                x[: len(site.linear)] for x, site in zip(first.solutions, members, strict=True)
-            ]
-            return SiteSolutions(local, first.demand_p, first.demand_q)
-
-    by_day = replace(settings.in_per_unit(day), balance=BalancingMode.BY_DAY)
-    metric = Penalties.of(day, limits, settings.penalty, settings.penalty_uniformity)
-    with ThreadPoolExecutor(2) as pool:
-        plain = coordinate(day, limits, metric, Replayed(day, metric, pool), by_day).outcome
-    ours = np.array([entry.primal for entry in outcome.coordination.history])
-    theirs = np.array([entry.primal for entry in plain.history])
-    assert len(ours) == 15
-    np.testing.assert_allclose(ours, theirs, atol=1e-6, rtol=0)
-    np.testing.assert_allclose(
-        outcome.coordination.warm.target_p, plain.warm.target_p, atol=1e-6, rtol=0
-    )
+@pytest.mark.parametrize("kind", ["silent", "false-message"])
+def test_the_substation_is_excluded_like_any_site(kind: str) -> None:
+    outcome = run((f"site:{SUBSTATION}", kind))
+    assert list(outcome.faults) == [SUBSTATION]
+    assert_right(outcome.coordination)
 
 
-@pytest.mark.parametrize("options", [MaskOptions(), FULL_MASKING], ids=["plain", "all"])
-def test_the_published_form_has_the_iterates_of_unmasked_neighbours(
-    options: MaskOptions, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """An error in copies, averages or residuals would propagate to all later iterations."""
-    monkeypatch.setattr(_site, "BACKEND", "clarabel")  # a more accurate reference
-    day, limits, outcome, _, _ = published(options)
-    plain = plan_neighbour(day, limits, SHORT)
-    ours = [(entry.primal, entry.cost) for entry in outcome.coordination.history]
-    theirs = [(entry.primal, entry.cost) for entry in plain.history]
-    np.testing.assert_allclose(
-        [primal for primal, _ in ours], [primal for primal, _ in theirs], atol=1e-6, rtol=0
-    )
-    assert outcome.coordination.status is plain.status is RunStatus.ITERATION_LIMIT
-    state, expected = outcome.coordination.warm, plain.warm
-    np.testing.assert_allclose(state.average, expected.average, atol=1e-6, rtol=0)
-    np.testing.assert_allclose(state.multiplier, expected.multiplier, atol=1e-6, rtol=0)
+def test_a_false_linear_cost_is_found_without_masks_too() -> None:
+    outcome = run(("site:a", "falsifying"), worker_count=0)
+    assert "is not optimal" in outcome.faults["a"][1]
 
 
-def test_a_masked_local_problem_is_the_local_problem() -> None:
-    """An independent solver gets the same copies from the unmasked standard form."""
-    _, _, _, _, edges = published(PLAIN)
-    seen = edges[-1]
-    for k, bus in enumerate(seen.buses):
-        form = seen.forms[k]
-        local = Targets(*(part[bus : bus + 1] for part in seen.targets))
-        plain = form.problem
-        program = QuadraticProgram(
-            quadratic=sparse.csc_matrix(plain.quadratic),
-            linear=form.linear(local),
-            matrix=sparse.csc_matrix(sparse.vstack([plain.equality_matrix, plain.matrix])),
-            lower=np.concatenate([plain.equality_rhs, np.full(len(plain.bound), -np.inf)]),
-            upper=np.concatenate([plain.equality_rhs, plain.bound]),
-        )
-        x = solve(program, "clarabel", SolveSettings(tolerance=1e-12)).x
-        np.testing.assert_allclose(
-            seen.solutions[k][form.coupling], x[form.coupling], atol=2e-6, rtol=0
-        )
-        assert slacks(seen.problems[k], seen.records[k].submission.solution.values) == (
-            pytest.approx(plain.bound - plain.matrix @ seen.solutions[k], abs=1e-9)
-        )
+def test_refusing_does_not_pay_where_the_network_raises_the_price() -> None:
+    """At nodal prices alone, the site at the end of the feeder would prefer the tariff."""
+    honest = run(day=CONGESTED).coordination
+    refused = run(("site:d", "silent"), day=CONGESTED).coordination
+    assert_right(honest, CONGESTED)
+    assert_right(refused, CONGESTED)
+    bus = BUSES.index("d")
+    paid, charged = (plan.ledger.validator.view.result.payments[bus] for plan in (honest, refused))
+    at_nodal_prices = honest.ledger.validator.replay.answers["d"].payment
+    assert paid <= charged + 1 < at_nodal_prices
 
 
-def lie(submission: WorkerSolution) -> WorkerSolution:
-    moved = DenseSolution(
-        y=submission.solution.y + 10**6, multipliers=submission.solution.multipliers
-    )
-    return WorkerSolution(submission.commitment, moved)
+def test_adjacent_liars_are_excluded_one_after_the_other() -> None:
+    outcome = run(("site:a", "false-message"), (f"site:{INNER}", "falsifying"))
+    assert set(outcome.faults) == {"a", INNER}
+    assert_right(outcome.coordination)
 
 
-def test_a_worker_that_cheats_is_barred_in_the_published_form_too() -> None:
-    few = replace(SHORT, iteration_count_max=2)
-    _, _, outcome, _, _ = planned(SIX, few, faults=InjectedFaults(workers={"worker-1": lie}))
-    assert outcome.rejected_workers == {"worker-1"}
-    both = InjectedFaults(workers={"worker-1": lie, "worker-2": lie})
-    with pytest.raises(RunAborted, match="no worker"):
-        planned(SIX, few, faults=both)
+def test_a_day_whose_sites_all_refuse_ends_without_a_plan() -> None:
+    outcome = run(*((f"site:{bus}", "no-bid") for bus in BUSES))
+    assert set(outcome.faults) == set(BUSES)
+    assert outcome.coordination.status is RunStatus.ABORTED
 
 
-def test_a_silent_site_is_excluded_and_the_others_begin_anew() -> None:
-    """Without a ledger, one silent site stalls the neighbours permanently."""
-    factories = liars("silent", LIAR, since=3)
-    day, limits, outcome, _, _ = planned(SIX, NeighbourSettings(), factories=factories)
-    plan = outcome.coordination
-    assert plan.status is RunStatus.CONVERGED
-    assert outcome.excluded == (3,)
-    assert plan.setpoints[3] == pytest.approx(day.sites[3].uncontrolled)
-    assert limits.excess(day.flows(plan.setpoints)).max() <= 1e-6
-    numbers = [entry.iteration for entry in plan.history]
-    assert numbers == sorted(set(numbers))
-    plan.ledger.record_settlement({str(site.name): 0 for site in day.sites})
-    assert check_export(plan.ledger.export(), "ledger.json").problems == ()
+@pytest.mark.parametrize("kind", ["infeasible", "suboptimal", "stale"])
+def test_a_worker_that_signs_a_wrong_solution_is_banned(kind: str) -> None:
+    outcome = run(("worker-1", kind))
+    assert (outcome.faults, outcome.banned_workers) == ({}, ("worker-1",))
+    assert_right(outcome.coordination)
 
 
-def test_among_neighbours_who_cheats_is_treated_as_under_a_coordinator() -> None:
-    factories = role_factories(
-        [
-            ByzantineNode(node=LIAR, kind="falsifying"),
-            ByzantineNode(node="worker-1", kind="infeasible"),
-        ]
-    )
-    day, limits, outcome, _, _ = planned(SIX, NeighbourSettings(), factories=factories)
-    assert (outcome.excluded, outcome.rejected_workers) == ((3,), {"worker-1"})
-    assert abs(gap_to_central(exclude_site(day, 3), limits, outcome)) <= 2e-4
-    with pytest.raises(RunAborted, match="no worker"):
-        planned(SIX, NeighbourSettings(), factories=liars("infeasible", "worker-1", "worker-2"))
+def test_a_worker_at_the_edge_of_the_tolerance_gets_no_site_blamed() -> None:
+    outcome = run(("worker-1", "borderline"), ("worker-2", "borderline"))
+    assert (outcome.faults, outcome.banned_workers) == ({}, ())
+    assert_right(outcome.coordination)
 
 
-def test_the_operator_runs_each_coordination(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("veilgrid.masked.variants.masked_consensus.CONSENSUS_SETTINGS", SHORT)
-    result = plan_day(SIX.day(), "masked", randomness=SeededRandomness(1), coordination="neighbour")
-    assert result.is_as_wanted
+def test_sites_solve_for_themselves_in_time_if_every_worker_is_silent() -> None:
+    workers = [(f"worker-{number}", "silent") for number in range(1, 7)]
+    outcome = run(*workers, worker_count=len(workers))
+    assert outcome.faults == {}
+    assert_right(outcome.coordination)
+
+
+def test_one_validator_gets_nobody_excluded_and_no_payment_accepted() -> None:
+    outcome = run(("validator-1", "wrong-verdicts"))
+    assert (outcome.faults, outcome.banned_workers) == ({}, ())
+    assert_right(outcome.coordination)
+
+
+def test_two_validators_do() -> None:
+    """As a control, the same behaviour succeeds beyond the bound of one faulty validator."""
+    outcome = run(("validator-1", "wrong-verdicts"), ("validator-2", "wrong-verdicts"))
+    assert outcome.faults
+
+
+def test_an_interrupted_day_is_not_settled() -> None:
+    def interrupt(entry) -> None:
+        if entry.iteration == 2:
+            raise Interrupted
+
+    plan = run(progress=interrupt).coordination
+    assert plan.status is RunStatus.ABORTED
+    assert plan.ledger.validator.view.result is None
+
+
+def test_an_infeasible_day_names_its_limits_and_blames_nobody() -> None:
+    outcome = run(day=small_day(1.05))
+    assert outcome.coordination.status is RunStatus.INFEASIBLE
+    assert outcome.coordination.violations
+    assert outcome.faults == {}
+
+
+def test_a_later_run_starts_where_an_earlier_one_has_ended() -> None:
+    first = run().coordination
+    second = run(start=first.warm).coordination
+    assert_right(second)
+    assert second.iteration_count < first.iteration_count
+
+
+def test_the_pipeline_exports_a_ledger_that_an_outsider_accepts() -> None:
+    plan = plan_day(DAY, "masked", randomness=SeededRandomness(1), coordination="neighbour")
+    assert plan.is_as_wanted
+    assert check_export(plan.ledger, "ledger.json").problems == ()
+    recorded = "".join(msgspec.json.decode(plan.ledger)["records"])
+    assert msgspec.msgpack.encode(plan.settlement.accounts[2].payment).hex() in recorded
+    assert np.isfinite([line.amount for line in plan.settlement.lines]).all()
     with pytest.raises(InputError, match="has no such variant"):
-        plan_day(SIX.day(), "central", coordination="neighbour")
-
-
-@pytest.mark.slow
-def test_a_yingkou_day_is_swept_masked() -> None:
-    day, limits, outcome, _, _ = planned(yingkou("06"), NeighbourSettings())
-    assert outcome.coordination.status is RunStatus.CONVERGED
-    assert outcome.coordination.iteration_count <= 150
-    assert abs(gap_to_central(day, limits, outcome)) <= 2e-4
+        plan_day(DAY, "central", coordination="neighbour")

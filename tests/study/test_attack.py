@@ -29,8 +29,8 @@ from veilgrid.study.leakage.unmasking import opposite_pairs
 EXPECTED = {
     "dishonest-site": dict.fromkeys(("neighbour", "exchange"), "succeeded"),
     "colluding-dispatcher": dict.fromkeys(("central", "exchange"), "succeeded"),
-    "refusing-site": dict.fromkeys(("neighbour", "neighbour-ledger"), "stalled")
-    | dict.fromkeys(("central", "ledger", "exchange", "masked"), "contained"),
+    "refusing-site": {"neighbour": "stalled"}
+    | dict.fromkeys(("central", "ledger", "neighbour-ledger", "exchange", "masked"), "contained"),
 }
 """The expected outcomes. Every case that is not listed is prevented."""
 
@@ -82,9 +82,7 @@ def test_each_attack_has_the_expected_outcome_under_each_scheme(
 def test_verification_is_what_prevents_the_dispatcher(monkeypatch: pytest.MonkeyPatch) -> None:
     """If validators accept everything, the favoured plan must succeed."""
     limit_premiums(monkeypatch, "ledger")
-    monkeypatch.setattr(
-        "veilgrid.masked.variants.plain_ledger.plan_rejection_reason", lambda *_: ""
-    )
+    monkeypatch.setattr("veilgrid.masked.plain_ledger.plan_rejection_reason", lambda *_: "")
     result = attack_plan(honest("six-bus", "ledger"), "colluding-dispatcher", SeededRandomness(1))
     assert result.outcome == "succeeded"
     assert result.culprit is None

@@ -20,9 +20,10 @@ from veilgrid.cli.warnings import print_warnings
 from veilgrid.coordination.outcome import Interrupted, Progress, ProgressCallback, RunStatus
 from veilgrid.errors import Finding, InputError, RunAborted
 from veilgrid.grid.day import Day
+from veilgrid.masked.neighbour.result import lines_json
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
-from veilgrid.plan.schemes import MPC_SCHEME, SCHEMES
+from veilgrid.plan.schemes import MPC_SCHEME, SCHEMES, get_scheme
 from veilgrid.report.check_text import explain_infeasibility
 from veilgrid.report.summary import obstacle_summary
 from veilgrid.scenario.folders import open_scenario
@@ -39,6 +40,13 @@ from veilgrid.study.attacks.cases import (
 from veilgrid.study.attacks.setting import PARTY_COUNT, AttackResult
 
 DEFAULT_SCHEME = "masked"
+
+coordination_option = click.option(
+    "--coordination",
+    type=click.Choice(["exchange", "neighbour", "published"]),
+    help="ADMM variant, as for `veilgrid run`: neighbour and published have no coordinator. "
+    "Default: the scheme's own.",
+)
 
 
 def find_site_index(day: Day, name: str | None) -> int | None:
@@ -84,6 +92,20 @@ def attack_summary(result: AttackResult) -> dict[str, Any]:
         "infeasible": [obstacle_summary(obstacle) for obstacle in result.infeasible_limits],
         "published": PAPER_OUTCOMES[result.case],
     }
+
+
+def plan_summary(plan: DayPlan) -> dict[str, Any]:
+    """Return the JSON keys about an honest plan: its ADMM variant, traffic and line payments."""
+    outcome = plan.outcome
+    summary: dict[str, Any] = {
+        "coordination": plan.coordination,
+        "traffic": "measured" if outcome.is_traffic_measured else "estimated",
+        "messages": outcome.message_count,
+        "bytes": outcome.byte_count,
+    }
+    if plan.settlement is not None and plan.settlement.lines:
+        summary["settlement"] = {"lines": lines_json(plan.settlement.lines)}
+    return summary
 
 
 def run_standard_attacks(plan: DayPlan, seed: int | None) -> list[dict[str, Any]]:
@@ -155,6 +177,7 @@ def _extra_cost(change_percent: float, honest_cost: float) -> float:
     help=f"Scheme to attack. Default: {DEFAULT_SCHEME}, but sealed with --parties "
     f"and for {' and '.join(FURTHER_CASES)}.",
 )
+@coordination_option
 @click.option(
     "--parties",
     type=click.IntRange(3, 7),
@@ -167,6 +190,7 @@ def attack(
     scenario: str,
     case: str,
     scheme: str,
+    coordination: str | None,
     parties: int | None,
     site: str | None,
     seed: int | None,
@@ -183,6 +207,7 @@ def attack(
         problem = f"the scheme {scheme} has no computing parties"
         raise InputError([Finding("--parties", problem, "leave it out, or use --scheme sealed")])
     check_case(case, scheme)
+    get_scheme(scheme, coordination)
     loaded = open_scenario(scenario)
     day = loaded.day()
     site_index = find_site_index(day, site)
@@ -190,12 +215,13 @@ def attack(
     with show_progress(f"{loaded.name}, {scheme}, {case}") as progress:
         randomness = randomness_of(seed)
         sink = abort_on_interrupt(progress)
-        honest_plan = plan_day(day, scheme, None, sink, randomness)
+        honest_plan = plan_day(day, scheme, None, sink, randomness, coordination=coordination)
         result = attack_plan(
             honest_plan, case, randomness, site_index, sink, parties or PARTY_COUNT
         )
     if as_json:  # The key "remarks" holds the warnings about the input.
-        click.echo(json.dumps({**attack_summary(result), "remarks": warnings}))
+        summary = attack_summary(result) | plan_summary(honest_plan)
+        click.echo(json.dumps({**summary, "remarks": warnings}))
     else:
         _print_result(result, loaded, honest_plan.cost)
     return 1 if honest_plan.outcome.status is RunStatus.INFEASIBLE else 0

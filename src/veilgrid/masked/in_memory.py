@@ -48,8 +48,7 @@ class MaskedSettings:
     Attributes
     ----------
     exchange
-        The settings of exchange ADMM. :class:`NeighbourSettings` selects the stopping rule of the
-        scheme ``neighbour`` and adds its estimated traffic [masked 3.1].
+        The settings of exchange ADMM.
     options
         The masking options.
     worker_count : >= 1

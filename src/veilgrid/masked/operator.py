@@ -464,7 +464,7 @@ class Operator:
         return [Persist(record), *self._propose()]
 
     def _device_cost(self, values: dict[str, Floats]) -> float:
-        """Compute the total device cost of all sites from masked costs [masked 3.3]."""
+        """Compute the total device cost of all sites from masked costs [masked 3.2]."""
         session, total = self._require_session(), 0.0
         for site, declaration in sorted(self._declarations.items()):
             if declaration.costs is None:

@@ -1,4 +1,4 @@
-"""The scheme ``masked``: plan a day by ADMM, with untrusted solvers for the sites [masked 3].
+"""The scheme ``masked``: ADMM with a coordinator and untrusted solvers [masked 3.1].
 
 Workers solve the masked problems, and validators verify the solutions and record each round (a
 *step*) on a ledger.
@@ -19,7 +19,6 @@ from threadpoolctl import threadpool_limits
 from veilgrid.coordination.baselines import least_violation, plan_central
 from veilgrid.coordination.coordinator import PricesAndTargets
 from veilgrid.coordination.loop import CoordinationRun, SubproblemKind, exclude_site
-from veilgrid.coordination.neighbour.scheme import NeighbourSettings, with_traffic_estimate
 from veilgrid.coordination.outcome import (
     CoordinationResult,
     Interrupted,
@@ -145,8 +144,6 @@ def plan_masked(
     check_size(day)
     if len(day.sites) == 1:
         return MaskedOutcome(plan_central(day, limits))
-    if isinstance(settings.exchange, NeighbourSettings):
-        settings = replace(settings, exchange=settings.exchange.in_per_unit(day))
     day = _with_forecasts_in_bounds(day)
     previous_day = start if isinstance(start, PricesAndTargets) else None
     # Workers share the cores already; BLAS threads in their small products would only compete.
@@ -154,14 +151,12 @@ def plan_masked(
         masked_day = MaskedDay(day, limits, randomness, settings, previous_day, factories, pool)
         coordinated = _coordinate(masked_day, day, limits, progress, on_trace)
         masked_day.release_sites_and_workers()
-    outcome = coordinated.outcome
-    if isinstance(settings.exchange, NeighbourSettings):
-        outcome = with_traffic_estimate(day, limits, coordinated)
-    messages, byte_total = masked_day.traffic
+    message_count, byte_count = masked_day.traffic
     outcome = replace(
-        outcome,
-        message_count=outcome.message_count + messages,
-        byte_count=outcome.byte_count + byte_total,
+        coordinated.outcome,
+        message_count=message_count,
+        byte_count=byte_count,
+        is_traffic_measured=True,
         ledger=masked_day,
     )
     rejected_workers = frozenset(

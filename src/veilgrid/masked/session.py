@@ -45,7 +45,7 @@ TOTAL_COST_RATIO_MAX: Final = 4.0
 
 
 class _VerifiableStoppingRule(StoppingRule):
-    """A stopping rule that validators, who know only the substation cost, accept [masked 3.3]."""
+    """A stopping rule that validators, who know only the substation cost, accept [masked 3.2]."""
 
     def reference_cost(self, demand_p: Floats, device_cost: float) -> float:
         """Return the reference cost of relative gaps, in currency units."""

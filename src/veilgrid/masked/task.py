@@ -272,7 +272,7 @@ def scale_penalty(
 
 
 def site_gap_of(sites: Iterable[tuple[MaskedProblem, Floats, Floats]]) -> float:
-    """Return the sites' total optimality gap, in currency units [masked 3.3].
+    """Return the sites' total optimality gap, in currency units [masked 3.2].
 
     Each site gives its unpenalised problem, its masked solution in the plan, and its best response.
     """

@@ -3,9 +3,10 @@
 A scheme is a method by which the sites (the loads and devices of each bus) arrive at a plan.
 ``alone`` is the stand-alone baseline and ``central`` a single optimisation. ``exchange`` is ADMM
 with a coordinator, and ``neighbour`` is ADMM by messages between adjacent buses, without one.
-``ledger`` and ``neighbour-ledger`` are ``central`` and ``neighbour`` with all data on a pBFT
-ledger. ``masked`` outsources randomly transformed subproblems to workers, and ``sealed`` runs ADMM
-under secure multi-party computation. A site's bid is the description of its devices and costs.
+``ledger`` and ``neighbour-ledger`` are ``central`` and ``neighbour``, verified by the validators of
+a pBFT ledger. ``masked`` outsources randomly transformed subproblems to workers, and ``sealed``
+runs ADMM under secure multi-party computation. A site's bid is the description of its devices and
+costs.
 
 Each solver imports its protocol when it is called, so that a run loads only the scheme it uses.
 """
@@ -217,7 +218,7 @@ def _solve_ledger(
     progress: ProgressCallback | None,
     randomness: Randomness | None = None,
 ) -> CoordinationResult:
-    from veilgrid.masked.variants.plain_ledger import LedgerRun
+    from veilgrid.masked.plain_ledger import LedgerRun
 
     run = LedgerRun(randomness=randomness or SystemRandomness(), is_recorded=True)
     outcome = run.run(day, limits)
@@ -227,16 +228,28 @@ def _solve_ledger(
     return outcome
 
 
-def _solve_neighbour_ledger(
+def _solve_verified(
     day: Day,
     limits: Limits,
     start: object,
     progress: ProgressCallback | None,
     randomness: Randomness | None = None,
+    *,
+    coordination: "Coordination",
+    is_masked: bool,
 ) -> CoordinationResult:
-    from veilgrid.masked.variants.plain_ledger import plan_neighbour_ledger
+    from veilgrid.coordination.neighbour.stopping import NeighbourSettings
+    from veilgrid.masked.neighbour.scheme import WORKER_COUNT, plan_verified
 
-    return plan_neighbour_ledger(day, limits, start, progress, randomness or SystemRandomness())
+    return plan_verified(
+        day,
+        limits,
+        randomness or SystemRandomness(),
+        NeighbourSettings(coordination=coordination),
+        worker_count=WORKER_COUNT if is_masked else 0,
+        start=start,
+        progress=progress,
+    ).coordination
 
 
 def _solve_masked(
@@ -250,37 +263,6 @@ def _solve_masked(
 
     source = randomness or SystemRandomness()
     return plan_masked(day, limits, source, start=start, progress=progress).coordination
-
-
-def _solve_masked_neighbour(
-    day: Day,
-    limits: Limits,
-    start: object,
-    progress: ProgressCallback | None,
-    randomness: Randomness | None = None,
-) -> CoordinationResult:
-    from veilgrid.coordination.neighbour.scheme import NeighbourSettings
-    from veilgrid.masked.in_memory import MaskedSettings
-    from veilgrid.masked.scheme import plan_masked
-
-    source = randomness or SystemRandomness()
-    settings = MaskedSettings(exchange=NeighbourSettings())
-    return plan_masked(day, limits, source, settings, start, progress).coordination
-
-
-def _solve_masked_consensus(
-    day: Day,
-    limits: Limits,
-    _start: object,
-    progress: ProgressCallback | None,
-    randomness: Randomness | None = None,
-) -> CoordinationResult:
-    from veilgrid.masked.variants.masked_consensus import CONSENSUS_SETTINGS, plan_masked_consensus
-
-    source = randomness or SystemRandomness()
-    return plan_masked_consensus(
-        day, limits, source, CONSENSUS_SETTINGS, progress=progress
-    ).coordination
 
 
 def _solve_sealed(
@@ -308,6 +290,11 @@ def _solve_sealed(
 
 
 _MASKED_EXPOSURE = "workers and validators see masked problems, from which schedules, forecasts"
+_MASKED_NEIGHBOURS_EXPOSURE = (
+    f"{_MASKED_EXPOSURE} and battery sizes can be read (veilgrid audit); validators also see net "
+    "demands, and hence loads"
+)
+_PLAIN_EXPOSURE = "validators see every bid and every iterate"
 
 SCHEMES: dict[str, Scheme] = {
     scheme.name: scheme
@@ -385,22 +372,28 @@ SCHEMES: dict[str, Scheme] = {
         ),
         Scheme(
             name="neighbour-ledger",
-            solve=_solve_neighbour_ledger,
-            exposed="everybody who reads the ledger sees every bid and every iterate",
+            solve=partial(_solve_verified, coordination="neighbour", is_masked=False),
+            exposed=_PLAIN_EXPOSURE,
             coordination="neighbour",
+            variants={
+                "published": Variant(
+                    partial(_solve_verified, coordination="published", is_masked=False),
+                    _PLAIN_EXPOSURE,
+                )
+            },
             decision_stage=DecisionStage.CENTRAL_BEFORE_RUN,
             is_randomised=True,
-            description="agreement between neighbours, recorded in plain text on a ledger",
-            seen_by="everybody",
+            description="agreement between neighbours, verified in plain text by validators",
+            seen_by="validators",
             exposure_details=(
-                "Everybody who reads the ledger sees all coupling variables and subproblems in "
-                "plain text."
+                "Validators see every bid, message and local solution in plain text. The ledger "
+                "holds their digests and all payments."
             ),
             audit_verdict=(
-                "Bids and iterates are recorded in plain text. The scheme hides nothing from "
-                "anybody."
+                "Bids and iterates go to the validators in plain text. The scheme hides nothing "
+                "from them."
             ),
-            skip_reason="gives the same plan as neighbour, and takes a minute to record it",
+            skip_reason="gives the same plan as neighbour, and takes longer to verify it",
         ),
         Scheme(
             name="exchange",
@@ -428,14 +421,12 @@ SCHEMES: dict[str, Scheme] = {
             coordination="exchange",
             variants={
                 "neighbour": Variant(
-                    _solve_masked_neighbour,
-                    f"{_MASKED_EXPOSURE} and battery sizes can be read (veilgrid audit); parents "
-                    "see their children's net demands; all see prices and binding limits",
+                    partial(_solve_verified, coordination="neighbour", is_masked=True),
+                    f"{_MASKED_NEIGHBOURS_EXPOSURE}; parents see sums over their subtree",
                 ),
                 "published": Variant(
-                    _solve_masked_consensus,
-                    f"{_MASKED_EXPOSURE}, battery sizes, flows and voltages can be read; "
-                    "neighbours see the copies of the edge they share",
+                    partial(_solve_verified, coordination="published", is_masked=True),
+                    f"{_MASKED_NEIGHBOURS_EXPOSURE}; neighbours see their common line",
                 ),
             },
             is_randomised=True,

@@ -131,13 +131,9 @@ class AttestingValidator(AttestingParticipant):
             effects += self._send_challenges()
         return effects
 
-    def _admissions(self) -> dict[str, Admission]:
-        day = self.replica.service.state.days.get(self._membership.day)
-        return dict(day.admissions) if day is not None else {}
-
     def _send_challenges(self) -> list[Effect]:
         effects: list[Effect] = []
-        membership, admissions = self._membership, self._admissions()
+        membership, admissions = self._membership, self.admissions
         subjects = (*membership.clients, *membership.workers, *membership.validators)
         for participant in [
             subject
@@ -170,7 +166,7 @@ class AttestingValidator(AttestingParticipant):
 
     def _cast_vote(self, participant: str, decision: EvidenceDecision) -> list[Effect]:
         """Submit a vote, unless the same vote is already recorded or in flight."""
-        recorded_vote = self._admissions().get(participant, Admission()).ballots.get(self._me)
+        recorded_vote = self.admissions.get(participant, Admission()).ballots.get(self._me)
         previous_vote = self._votes.get(participant, recorded_vote)
         if previous_vote is False or previous_vote is decision.is_accepted:
             return []

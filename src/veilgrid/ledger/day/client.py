@@ -4,17 +4,18 @@ Validators run the replicas. The operator, the sites and the workers that solve 
 are clients. They are also *followers*: they accept a record once f + 1 validators report it.
 """
 
+from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
+from functools import cached_property
 from typing import Any, Final
 
 import msgspec
 
 from veilgrid.ledger.day.messages import ClientRecord, FetchRecords, RecordAnnouncement
-from veilgrid.ledger.day.operations import Operation
 from veilgrid.ledger.day.view import DayView, Follower
 from veilgrid.ledger.pbft.client import TIMER, Client
 from veilgrid.ledger.pbft.messages import Configuration, Executed, Member, Reply, encode
-from veilgrid.ledger.pbft.service import CHECKPOINT_OPERATION
+from veilgrid.ledger.pbft.service import CHECKPOINT_OPERATION, Record
 from veilgrid.machine import (
     START,
     Decide,
@@ -71,6 +72,8 @@ class LedgerMembership(msgspec.Struct, frozen=True):
     ----------
     day
         The name of the day that is planned.
+    operator
+        The coordinator's process, or empty if neighbours plan without one.
     buses
         All sites, in bus order.
     flexible
@@ -100,7 +103,7 @@ class LedgerMembership(msgspec.Struct, frozen=True):
     @property
     def genesis(self) -> Configuration:
         """The ledger's first configuration: validators, with all other participants as clients."""
-        others = [self.operator, *self.workers]
+        others = [*self._operators, *self.workers]
         sites = [Member(client_of(bus), self.keys[self.process_by_bus[bus]]) for bus in self.buses]
         return Configuration(
             0,
@@ -111,7 +114,11 @@ class LedgerMembership(msgspec.Struct, frozen=True):
     @property
     def followers(self) -> tuple[str, ...]:
         """Processes that follow the ledger without a replica."""
-        return (self.operator, *self.workers, *dict.fromkeys(self.process_by_bus.values()))
+        return (*self._operators, *self.workers, *dict.fromkeys(self.process_by_bus.values()))
+
+    @property
+    def _operators(self) -> tuple[str, ...]:
+        return (self.operator,) if self.operator else ()
 
     def process_of(self, client: str) -> NodeId:
         """Return the process that holds a ledger client."""
@@ -179,7 +186,7 @@ class Clients:
             for effect in self._adapt_effects(name, client.handle(TimerFired(START)))
         ]
 
-    def submit(self, name: str, *operations: Operation) -> list[Effect]:
+    def submit(self, name: str, *operations: msgspec.Struct) -> list[Effect]:
         """Queue an operation of one client, to be sent with its other pending operations."""
         self._queued[name] += [encode(operation) for operation in operations]
         if not self._delay_ns:
@@ -234,7 +241,7 @@ class Clients:
         return adapted
 
 
-class LedgerClient:
+class FollowingClient(ABC):
     """Submit operations and follow the records, for a participant without a replica."""
 
     def __init__(
@@ -247,8 +254,11 @@ class LedgerClient:
     ) -> None:
         self.me, self.membership = me, membership
         self.clients = Clients(membership, names, signer, records)
-        self.view = DayView(membership.day)
         self._follower = Follower(membership.validators)
+
+    @abstractmethod
+    def _apply(self, record: Record) -> None:
+        """Apply the next record, which f + 1 validators have reported."""
 
     def start(self) -> list[Effect]:
         """Start, or resume after a restart."""
@@ -267,9 +277,21 @@ class LedgerClient:
         match event:
             case Received(sender, RecordAnnouncement() as announcement):
                 for record in self._follower.receive(sender, announcement):
-                    self.view.apply(record)
+                    self._apply(record)
                 return []
         return self.clients.handle(event)
+
+
+class LedgerClient(FollowingClient):
+    """The client of a day with an operator, whose records build a :class:`DayView`."""
+
+    @cached_property
+    def view(self) -> DayView:
+        """The state of the day as far as this process has followed it."""
+        return DayView(self.membership.day)
+
+    def _apply(self, record: Record) -> None:
+        self.view.apply(record)
 
 
 def send_all(names: Iterable[str], message: Any) -> list[Effect]:

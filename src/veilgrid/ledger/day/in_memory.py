@@ -135,6 +135,11 @@ class InMemoryLedger:
         return self._roles.quorum
 
     @property
+    def traffic(self) -> tuple[int, int]:
+        """The messages and bytes that were sent so far."""
+        return sum(self._runtime.frames.values()), sum(self._runtime.sent.values())
+
+    @property
     def voters(self) -> tuple[str, ...]:
         """A quorum of validators: the others' votes would come too late to count."""
         return self._validators[: self.quorum]

@@ -8,11 +8,13 @@ ledger. Handlers do no I/O and return effects (:mod:`veilgrid.machine`).
 """
 
 import hashlib
-from collections.abc import Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 
+from veilgrid.ledger.day.admission import Admission
 from veilgrid.ledger.day.application import DayApplication
 from veilgrid.ledger.day.client import RETRY_TIMER, Clients, LedgerMembership, bus_of
 from veilgrid.ledger.day.messages import ClientRecord, FetchRecords
@@ -36,7 +38,7 @@ from veilgrid.ledger.pbft.messages import (
     keys_of,
 )
 from veilgrid.ledger.pbft.replica import Replica
-from veilgrid.ledger.pbft.service import Record
+from veilgrid.ledger.pbft.service import Application, Record
 from veilgrid.ledger.pbft.settings import ReplicaSettings
 from veilgrid.machine import (
     START,
@@ -72,7 +74,7 @@ def application_of(membership: LedgerMembership) -> DayApplication:
     return DayApplication(roles, SigningContext(genesis.digest()), keys_of(genesis.replicas))
 
 
-class DayReplica:
+class PublishingReplica(ABC):
     """A replica with its ledger client, which publishes executed records to followers.
 
     Parameters
@@ -86,14 +88,15 @@ class DayReplica:
         me: NodeId,
         membership: LedgerMembership,
         signer: SupportsSigning,
-        records: Sequence[Any] = (),
+        application: Application,
+        records: Sequence[Any],
         *,
-        reports_outcomes: bool = True,
+        reports_outcomes: bool,
     ) -> None:
         self.me, self.membership, self.reports_outcomes = me, membership, reports_outcomes
         genesis, timeouts = membership.genesis, membership.timeouts
         replica_records = [record for record in records if not isinstance(record, ClientRecord)]
-        arguments = me, genesis, signer, application_of(membership), replica_records
+        arguments = me, genesis, signer, application, replica_records
         settings = ReplicaSettings(
             batch_delay_ns=timeouts.batch_ns,
             view_timeout_ns=timeouts.view_ns,
@@ -105,11 +108,16 @@ class DayReplica:
             else Replica(*arguments, settings)
         )
         self.clients = Clients(membership, [me], signer, records)
-        self.view = DayView(membership.day)
         self._position = 0
         self._performed: set[tuple[Any, ...]] = set()
-        value = signer.sign("ledger/1/beacon-value", membership.day.encode())
-        self._beacon_value = hashlib.sha256(value).digest()
+
+    @abstractmethod
+    def _apply_record(self, record: Record) -> None:
+        """Take note of the next executed record."""
+
+    @abstractmethod
+    def _take_due_actions(self) -> list[Effect]:
+        """Perform the actions that the records so far call for."""
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
@@ -131,8 +139,6 @@ class DayReplica:
                 return [*self._step_replica(event), *self.clients.start(), retry_timer]
             case TimerFired(name) if name == RETRY_TIMER:
                 return [*self._fetch_missing(), retry_timer]
-            case TimerFired("beacon"):
-                return self._report_missing_reveals()
             case Received(sender, FetchRecords(first)) if sender in self.membership.followers:
                 records = self.replica.service.records
                 return [
@@ -176,18 +182,13 @@ class DayReplica:
         if first >= len(records):
             return []
         for data in records[first:]:
-            step = self.view.iteration
-            self.view.apply(_decode_record(data))
-            self._on_record_applied(step)
+            self._apply_record(_decode_record(data))
         self._position = len(records)
         return [
             Send(NodeId(name), announcement)
             for announcement in split_into_announcements(records, first, 1)
             for name in self.membership.followers
         ]
-
-    def _on_record_applied(self, step: int) -> None:
-        """React to one applied record, given the step in which it was recorded."""
 
     def _is_first_time(self, *key: Any) -> bool:
         """Return True on the first call with a key, and False afterwards."""
@@ -196,8 +197,47 @@ class DayReplica:
         self._performed.add(key)
         return True
 
+
+class DayReplica(PublishingReplica):
+    """The replica of a day with an operator, which also contributes to the beacon."""
+
+    def __init__(
+        self,
+        me: NodeId,
+        membership: LedgerMembership,
+        signer: SupportsSigning,
+        records: Sequence[Any] = (),
+        *,
+        reports_outcomes: bool = True,
+    ) -> None:
+        application = application_of(membership)
+        super().__init__(
+            me, membership, signer, application, records, reports_outcomes=reports_outcomes
+        )
+        self.view = DayView(membership.day)
+        value = signer.sign("ledger/1/beacon-value", membership.day.encode())
+        self._beacon_value = hashlib.sha256(value).digest()
+
+    @property
+    def admissions(self) -> Mapping[str, Admission]:
+        """The votes on each participant's attestation evidence."""
+        day = self.replica.service.state.days.get(self.membership.day)
+        return day.admissions if day is not None else {}
+
+    def _on_event(self, event: Event) -> list[Effect]:
+        if event == TimerFired("beacon"):
+            return self._report_missing_reveals()
+        return super()._on_event(event)
+
+    def _apply_record(self, record: Record) -> None:
+        step = self.view.iteration
+        self.view.apply(record)
+        self._on_record_applied(step)
+
+    def _on_record_applied(self, step: int) -> None:
+        """React to one applied record, given the step in which it was recorded."""
+
     def _take_due_actions(self) -> list[Effect]:
-        """Perform the actions that the current view of the day calls for."""
         return self._advance_beacon() if self.view.is_open else []
 
     def _advance_beacon(self) -> list[Effect]:

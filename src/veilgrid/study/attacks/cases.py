@@ -17,8 +17,8 @@ Two further cases are not in the paper:
 A *scheme* is a way to coordinate the sites: ``alone`` (no coordination), ``central`` (one planner),
 ``ledger`` (a central plan that validators verify), ``exchange`` (exchange ADMM), ``neighbour`` (the
 same without a coordinator, also with a ledger), ``masked`` (exchange ADMM on randomly transformed
-subproblems, whose linear cost is c') and ``sealed`` (exchange ADMM under MPC). Under ``neighbour``,
-a refusing site attacks the paper's consensus ADMM between adjacent buses.
+subproblems, whose linear cost is c') and ``sealed`` (exchange ADMM under MPC). The attacks on
+days without a coordinator are in :mod:`veilgrid.study.attacks.neighbours`.
 """
 
 from collections.abc import Callable
@@ -28,20 +28,20 @@ from typing import Final
 import numpy as np
 
 from veilgrid.coordination.baselines import plan_central, plan_standalone
-from veilgrid.coordination.neighbour.scheme import ConsensusSettings, EdgeCopies, plan_neighbour
 from veilgrid.coordination.outcome import CoordinationResult, ProgressCallback, RunStatus
 from veilgrid.errors import Finding, InputError, RunAborted, invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
 from veilgrid.ledger.day.client import client_of
+from veilgrid.masked.plain_ledger import LedgerRun, bids_digest
 from veilgrid.masked.scheme import MaskedOutcome, plan_masked
-from veilgrid.masked.variants.plain_ledger import LedgerRun, bids_digest
 from veilgrid.plan.day_plan import DayPlan, plan_cost
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.plan.settlement import MICRO, settle_alone
 from veilgrid.secret import Randomness
 from veilgrid.study.attacks.dispatcher import colluding_dispatcher
+from veilgrid.study.attacks.neighbours import NEIGHBOUR_ATTACKS
 from veilgrid.study.attacks.sealed import (
     CORRUPT_PARTY,
     STALLING,
@@ -54,6 +54,8 @@ from veilgrid.study.attacks.sealed import (
 )
 from veilgrid.study.attacks.setting import (
     PARTY_COUNT,
+    REFUSAL_ITERATION,
+    UNDERSTATED_FRACTION,
     AttackOutcome,
     AttackResult,
     AttackSetting,
@@ -61,12 +63,6 @@ from veilgrid.study.attacks.setting import (
 )
 from veilgrid.study.simulation.adversaries import role_factories
 from veilgrid.study.simulation.faults import ByzantineNode
-
-UNDERSTATED_FRACTION: Final = 0.05
-"""The fraction by which a dishonest site understates its load."""
-
-REFUSAL_ITERATION: Final = 3
-"""Iteration from which a refusing site stays silent."""
 
 CASES: Final = ("dishonest-site", "colluding-dispatcher", "refusing-site")
 """The cases of [Sun 2024], which can be run against every scheme."""
@@ -136,7 +132,12 @@ def _has_unused_generation(day: Day, index: int) -> bool:
 
 
 def attack(
-    day: Day, case: str, scheme: str, randomness: Randomness, site: int | None = None
+    day: Day,
+    case: str,
+    scheme: str,
+    randomness: Randomness,
+    site: int | None = None,
+    coordination: str | None = None,
 ) -> AttackResult:
     """Run one case against one scheme.
 
@@ -152,6 +153,8 @@ def attack(
         Source of masks and keys.
     site : index
         The attacker; ``None`` selects the site with the most to gain.
+    coordination
+        The ADMM variant of the scheme; ``None`` means its own.
 
     Raises
     ------
@@ -165,7 +168,7 @@ def attack(
     )
     invariant(case in PAPER_OUTCOMES, f"case is one of {tuple(PAPER_OUTCOMES)}, not {case!r}")
     check_case(case, scheme)
-    return attack_plan(plan_day(day, scheme), case, randomness, site)
+    return attack_plan(plan_day(day, scheme, coordination=coordination), case, randomness, site)
 
 
 def check_case(case: str, scheme: str) -> None:
@@ -230,6 +233,8 @@ def attack_plan(
     )
     if SCHEMES[honest.scheme].uses_mpc:
         return _MPC_ATTACKS[case](setting)
+    if setting.is_between_neighbours:
+        return NEIGHBOUR_ATTACKS[case](setting)
     return _ATTACKS[case](setting)
 
 
@@ -282,20 +287,6 @@ def _dishonest_site(setting: AttackSetting) -> AttackResult:
     outcome = SCHEMES[setting.scheme](falsified, setting.limits, None, setting.progress)
     if not outcome.setpoints:
         return _report_stalled(setting, case, outcome)
-    if setting.scheme == "neighbour-ledger":
-        excess = _recorded_excess(day, falsified, outcome)
-        if excess[index] > 1e-6:
-            explanation = (
-                "its recorded iterates violate the power balance of its registered bid by "
-                f"{excess[index] * day.network.base_mva:.4f} MW; validators reject them"
-            )
-            return setting.result(
-                case,
-                AttackOutcome.PREVENTED,
-                explanation,
-                cost=setting.honest_cost,
-                culprit=setting.name,
-            )
     gain, cost = setting.gain(outcome, falsified), day.cost(outcome.setpoints)
     if setting.is_gain(gain):
         explanation = (
@@ -337,14 +328,6 @@ def _dishonest_bidder(setting: AttackSetting, falsified: Day) -> AttackResult:
     outcome = AttackOutcome.SUCCEEDED if is_gain else AttackOutcome.PREVENTED
     costs = plan_cost(setting.scheme, day, plan)
     return setting.result(case, outcome, explanation, gain=gain, cost=costs)
-
-
-def _recorded_excess(day: Day, falsified: Day, outcome: CoordinationResult) -> Floats:
-    """Return each site's deviation from the net demand of its registered bid, in per-unit."""
-    recorded_p, recorded_q = falsified.demands(outcome.setpoints)
-    true_p, true_q = day.demands(outcome.setpoints)
-    deviation = np.maximum(np.abs(recorded_p - true_p), np.abs(recorded_q - true_q))
-    return np.asarray(deviation.max(axis=1))
 
 
 def _plan_masked_with_adversary(
@@ -392,23 +375,6 @@ def _refusing_site(setting: AttackSetting) -> AttackResult:
     if setting.scheme == "alone":
         explanation = "no site depends on another's messages"
         return setting.result(case, AttackOutcome.PREVENTED, explanation, cost=setting.honest_cost)
-    if setting.scheme in ("neighbour", "neighbour-ledger"):
-
-        def stop_responding(copies: EdgeCopies) -> EdgeCopies | None:
-            return copies if copies.iteration < REFUSAL_ITERATION else None
-
-        plan = plan_neighbour(
-            day,
-            setting.limits,
-            ConsensusSettings(),
-            progress=setting.progress,
-            tamper={index: stop_responding},
-        )
-        if plan.status is RunStatus.ABORTED:
-            return _report_stalled(setting, case, plan)
-        cost = day.cost(plan.setpoints) if plan.setpoints else None
-        explanation = "its neighbours continued without it"
-        return _report_contained(setting, cost, explanation)
     if SCHEMES[setting.scheme].uses_masking:
         since = min(REFUSAL_ITERATION, max(1, setting.honest_plan.outcome.iteration_count))
         run = _plan_masked_with_adversary(setting, "silent", since)

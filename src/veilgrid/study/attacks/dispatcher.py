@@ -4,9 +4,9 @@ The planner schedules the site's generation as if it were cheaper by a *premium*
 premium at the expense of all others. Under the schemes with a ledger, validators check an
 optimality *certificate* of the plan, which is a bound on its duality gap.
 
-The other schemes are ``alone`` (no coordination), ``central`` (one planner), ``exchange`` (ADMM
-with a coordinator) and ``neighbour`` (ADMM without one). The ``target`` of a certified plan holds
-the nodal prices that are recomputed from the network.
+The other schemes are ``alone`` (no coordination), ``central`` (one planner) and ``exchange``
+(ADMM with a coordinator). The ``target`` of a certified plan holds the
+nodal prices that are recomputed from the network.
 """
 
 from collections.abc import Iterator
@@ -26,8 +26,8 @@ from veilgrid.grid.network import Floats
 from veilgrid.ledger.day.client import client_of
 from veilgrid.masked.assembly import RoleFactories
 from veilgrid.masked.in_memory import MaskedSettings
+from veilgrid.masked.plain_ledger import LedgerRun
 from veilgrid.masked.scheme import plan_masked
-from veilgrid.masked.variants.plain_ledger import LedgerRun
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.plan.settlement import MICRO, settle
 from veilgrid.study.attacks.setting import AttackOutcome, AttackResult, AttackSetting
@@ -102,9 +102,9 @@ def _site_cost(setting: AttackSetting, plan: CoordinationResult, price_p: Floats
 
 
 def colluding_dispatcher(setting: AttackSetting) -> AttackResult:
-    """Run the attack under any scheme without MPC, and report its outcome."""
+    """Run the attack under any scheme with a planner and without MPC, and report its outcome."""
     case = "colluding-dispatcher"
-    if setting.scheme in ("alone", "neighbour"):
+    if setting.scheme == "alone":
         explanation = "this scheme has no dispatcher to collude with"
         return setting.result(case, AttackOutcome.PREVENTED, explanation, cost=setting.honest_cost)
     if SCHEMES[setting.scheme].uses_masking:

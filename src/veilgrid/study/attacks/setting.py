@@ -4,7 +4,7 @@ A *stand-alone* cost is the cost if every site plans by itself.
 """
 
 from collections.abc import Collection
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, NamedTuple
 
@@ -13,13 +13,21 @@ from veilgrid.coordination.outcome import CoordinationResult, ProgressCallback
 from veilgrid.errors import InvariantError, invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.masked.neighbour.scheme import fix_at_setpoints
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.infeasibility import InfeasibleLimit, find_infeasible_limits
+from veilgrid.plan.schemes import get_scheme
 from veilgrid.plan.settlement import MICRO, Settlement, settle, settle_with_payments
 from veilgrid.secret import Randomness
 
 PARTY_COUNT: Final = 4
 """Computing parties of an attacked sealed day by default: as `veilgrid init` recommends."""
+
+UNDERSTATED_FRACTION: Final = 0.05
+"""The fraction by which a dishonest site understates its load."""
+
+REFUSAL_ITERATION: Final = 3
+"""Iteration from which a refusing site stays silent."""
 
 GAIN_MIN: Final = 1e-5
 """The smallest gain that counts, as a fraction of the total stand-alone cost."""
@@ -71,11 +79,7 @@ class AttackResult(NamedTuple):
 
 def fix_at_fallback(day: Day, indices: Collection[int]) -> Day:
     """Return the day with the given sites fixed at their uncontrolled fallback."""
-    sites = [
-        replace(site, lower=site.uncontrolled, upper=site.uncontrolled) if i in indices else site
-        for i, site in enumerate(day.sites)
-    ]
-    return replace(day, sites=tuple(sites))
+    return fix_at_setpoints(day, {index: day.sites[index].uncontrolled for index in indices})
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -104,6 +108,11 @@ class AttackSetting:
     def limits(self) -> Limits:
         """The limits under which the honest plan was made."""
         return self.honest_plan.limits
+
+    @property
+    def is_between_neighbours(self) -> bool:
+        """True if the honest plan was made without a coordinator."""
+        return get_scheme(self.scheme, self.honest_plan.coordination).is_between_neighbours
 
     @property
     def name(self) -> str:
@@ -144,12 +153,13 @@ class AttackSetting:
         """
         day, plans = reported_day or self.day, (plan.setpoints, self.honest_plan.alone.setpoints)
         limits = plan.limits or self.limits
-        target = certify(day, limits, plan.setpoints, plan.price_p, plan.price_q).target
+        solved = fix_at_setpoints(day, {bus: plan.setpoints[bus] for bus in plan.excluded})
+        target = certify(solved, limits, plan.setpoints, plan.price_p, plan.price_q).target
         prices = target.price_p, target.price_q
         if plan.payments is not None:
             settled = settle_with_payments(day, *plans, *prices, plan.payments, plan.rent)
         else:
-            settled = settle(day, *plans, *prices, float(target.rent.sum()))
+            settled = settle(day, *plans, *prices, float(target.rent.sum()), excluded=plan.excluded)
         return self.honest_site_cost - settled.accounts[self.site].cost / MICRO
 
     @property

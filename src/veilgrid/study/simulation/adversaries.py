@@ -20,9 +20,10 @@ from veilgrid.masked.site import EdgeDevices
 from veilgrid.masked.task import SolveTask, WorkerSolution, replace_signature, sign_solution
 from veilgrid.masked.validator import Validator
 from veilgrid.masked.worker import Worker
+from veilgrid.signature import SupportsSigning
 from veilgrid.study.simulation.faults import ByzantineNode
 
-_WRONG_SOLUTIONS = ("infeasible", "suboptimal", "stale", "unsigned")
+WRONG_SOLUTIONS = ("infeasible", "suboptimal", "stale", "unsigned")
 
 
 def role_factories(adversaries: Iterable[ByzantineNode]) -> RoleFactories:
@@ -34,7 +35,7 @@ def role_factories(adversaries: Iterable[ByzantineNode]) -> RoleFactories:
         return (MaliciousValidator if is_wrong else Validator)(me, *arguments, **options)
 
     def worker(me: NodeId, *arguments: Any) -> Worker:
-        if me in kinds and kinds[me][0] in _WRONG_SOLUTIONS:
+        if me in kinds and kinds[me][0] in WRONG_SOLUTIONS:
             return MaliciousWorker(me, *arguments, kind=kinds[me][0])
         return Worker(me, *arguments)
 
@@ -64,14 +65,27 @@ class MaliciousWorker(Worker):
 
     def __init__(self, *arguments: Any, kind: str) -> None:
         super().__init__(*arguments)
-        self.kind = kind
-        self._first_solutions: dict[str, DenseSolution] = {}
+        self._falsifier = SolutionFalsifier(kind, self.me, self._solver.signer)
 
     def _prepare_submission(self, task: SolveTask, submission: WorkerSolution) -> WorkerSolution:
+        return self._falsifier.falsify(task, submission)
+
+
+class SolutionFalsifier:
+    """A worker's way to spoil its submissions, one of :data:`WRONG_SOLUTIONS`."""
+
+    def __init__(self, kind: str, worker: str, signer: SupportsSigning) -> None:
+        self.kind = kind
+        self._worker = worker
+        self._signer = signer
+        self._first_solutions: dict[str, DenseSolution] = {}
+
+    def falsify(self, task: SolveTask, submission: WorkerSolution) -> WorkerSolution:
+        """Return the submission that replaces a right one."""
         signed_digest, solution = submission
         if self.kind == "unsigned":
             return WorkerSolution(replace_signature(signed_digest, bytes(64)), solution)
-        return sign_solution(task, self._falsify(task.site, solution), self.me, self._solver.signer)
+        return sign_solution(task, self._falsify(task.site, solution), self._worker, self._signer)
 
     def _falsify(self, site: str, solution: DenseSolution) -> DenseSolution:
         if self.kind == "stale":

@@ -1,0 +1,306 @@
+"""The replicated state and the rules of a day without a coordinator [verification 5].
+
+The ledger orders commitments and counts votes. It sees no floating-point number and takes no part
+in the iterations. A vote that rests on a proof decides once f + 1 validators agree, because one of
+them is honest. A vote that rests on a timeout needs 2f + 1.
+"""
+
+from collections import Counter
+from enum import StrEnum
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from veilgrid.ledger.day.admission import REASON_LENGTH_MAX, Admission, add_ballot
+from veilgrid.ledger.day.client import FollowingClient, LedgerMembership
+from veilgrid.ledger.day.operations import Admit, is_digest
+from veilgrid.ledger.pbft.messages import encode
+from veilgrid.ledger.pbft.service import DONE, Context, Record
+from veilgrid.machine import NodeId
+from veilgrid.signature import SupportsSigning
+
+
+class Fault(StrEnum):
+    """The reason for which a site is excluded."""
+
+    SILENT = "silent"
+    FALSIFIED = "falsified"
+    NOT_ADMITTED = "not admitted"
+
+
+class RegisterBid(msgspec.Struct, frozen=True, tag=True):
+    """A site commits to its optimisation problem. The digest is empty if it has no flexibility."""
+
+    day: str
+    digest: bytes
+
+
+class CloseLog(msgspec.Struct, frozen=True, tag=True):
+    """A site has ended an epoch, and commits to the length and the digest of its evidence log."""
+
+    day: str
+    epoch: int
+    length: int
+    digest: bytes
+
+
+class ExcludeSite(msgspec.Struct, frozen=True, tag=True):
+    """A validator votes to exclude a site.
+
+    ``stand_in`` is the digest of the data with which a neighbour carries the site's lines.
+    """
+
+    day: str
+    epoch: int
+    site: str
+    fault: Fault
+    stand_in: bytes
+
+
+class BanWorker(msgspec.Struct, frozen=True, tag=True):
+    """A validator has seen a worker's signature on a wrong solution."""
+
+    day: str
+    worker: str
+
+
+class AcceptPlan(msgspec.Struct, frozen=True, tag=True):
+    """A validator has replayed an epoch to its end, and votes for the result.
+
+    Attributes
+    ----------
+    status
+        A value of :class:`~veilgrid.coordination.outcome.RunStatus`.
+    is_ac_passed
+        Whether an AC power flow of the plan keeps the limits.
+    plan
+        The digest of all net demands and prices.
+    lines
+        The lower bus of each line, its upper bus, and what the first pays the second.
+    payments : by bus, millionths of a currency unit
+        The amount that the site pays in all, after make-whole payments. They sum to zero. These
+        two are empty unless the run has converged.
+    """
+
+    day: str
+    epoch: int
+    status: str
+    iteration_count: int
+    is_ac_passed: bool
+    plan: bytes
+    lines: tuple[tuple[str, str, int], ...]
+    payments: tuple[int, ...]
+
+
+class RecordBills(msgspec.Struct, frozen=True, tag=True):
+    """A validator records the payments, by site, after a settlement rule has been applied."""
+
+    day: str
+    payments: tuple[tuple[str, int], ...]
+
+
+Operation = RegisterBid | CloseLog | ExcludeSite | BanWorker | AcceptPlan | RecordBills | Admit
+_decode_operation: Final = msgspec.msgpack.Decoder(Operation).decode
+
+
+class NeighbourDay(msgspec.Struct, frozen=True):
+    """The replicated state. Sites have their names on the ledger.
+
+    Attributes
+    ----------
+    excluded, banned
+        The deciding vote on each excluded site, and the workers that signed a wrong solution.
+    logs
+        The commitments to the evidence logs of the current epoch.
+    votes
+        The undecided votes, by subject and validator.
+    """
+
+    bids: dict[str, bytes] = {}
+    admissions: dict[str, Admission] = {}
+    excluded: dict[str, ExcludeSite] = {}
+    banned: tuple[str, ...] = ()
+    logs: dict[str, CloseLog] = {}
+    votes: dict[str, dict[str, ExcludeSite | BanWorker | AcceptPlan | RecordBills]] = {}
+    result: AcceptPlan | None = None
+    bills: RecordBills | None = None
+
+    @property
+    def epoch(self) -> int:
+        """The number of the current attempt; each exclusion starts a new one."""
+        return len(self.excluded)
+
+    @property
+    def is_open(self) -> bool:
+        """True until validators have accepted a result."""
+        return self.result is None
+
+
+class NeighbourApplication:
+    """The rules that validators replicate and that all other processes apply to the records."""
+
+    def __init__(self, membership: LedgerMembership) -> None:
+        self._membership = membership
+        self._sites = {site: index for index, site in enumerate(membership.clients)}
+        fault_max = (len(membership.validators) - 1) // 3
+        self._proof_quorum = fault_max + 1
+        self._timeout_quorum = 2 * fault_max + 1
+
+    def genesis(self) -> NeighbourDay:
+        """Return the first state."""
+        return NeighbourDay()
+
+    def encode(self, state: NeighbourDay) -> bytes:
+        """Return the bytes of a state."""
+        return encode(state)
+
+    def decode(self, data: bytes) -> NeighbourDay:
+        """Return the state that :meth:`encode` has written."""
+        return msgspec.msgpack.decode(data, type=NeighbourDay)
+
+    def apply(
+        self, state: NeighbourDay, context: Context, operation: bytes
+    ) -> tuple[NeighbourDay, bytes]:
+        """Return the next state and the result of an operation."""
+        updated = self.next_state(state, context.client, operation)
+        return (state, encode("refused")) if updated is None else (updated, DONE)
+
+    def next_state(self, state: NeighbourDay, client: str, data: bytes) -> NeighbourDay | None:
+        """Apply a client's operation; return None if it is not allowed or changes nothing."""
+        try:
+            operation = _decode_operation(data)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            return None
+        if operation.day != self._membership.day:
+            return None
+        if client in self._sites and client not in state.excluded and state.is_open:
+            return self._apply_commitment(state, client, operation)
+        is_refused = state.admissions.get(client, Admission()).verdict is False
+        if client in self._membership.validators and not is_refused:
+            return self._apply_vote(state, client, operation)
+        return None
+
+    def is_admitted(self, state: NeighbourDay, participant: str) -> bool:
+        """Return whether a participant has shown the attestation evidence that the day needs."""
+        if not self._membership.is_attested:
+            return True
+        return state.admissions.get(participant, Admission()).verdict is True
+
+    def unregistered(self, state: NeighbourDay) -> list[str]:
+        """Return the sites that the iterations wait for. No site sees a price before it has bid."""
+        return [
+            site
+            for site in self._sites
+            if site not in state.excluded
+            and not (site in state.bids and self.is_admitted(state, site))
+        ]
+
+    def workers_of(self, state: NeighbourDay, site: str) -> list[str]:
+        """Return the workers that are assigned to a site, in the order in which it asks them."""
+        membership = self._membership
+        workers = [
+            worker
+            for worker in membership.workers
+            if worker not in state.banned and self.is_admitted(state, worker)
+        ]
+        first = sum(index < self._sites[site] for index in membership.flexible)
+        return [workers[(first + offset) % len(workers)] for offset in range(len(workers))]
+
+    def _apply_commitment(
+        self, state: NeighbourDay, site: str, operation: Operation
+    ) -> NeighbourDay | None:
+        match operation:
+            case RegisterBid(digest=digest) if site not in state.bids:
+                is_flexible = self._sites[site] in self._membership.flexible
+                if is_digest(digest) if is_flexible else not digest:
+                    return replace(state, bids={**state.bids, site: digest})
+            case CloseLog(epoch=state.epoch) if site not in state.logs:
+                if is_digest(operation.digest) and operation.length >= 0:
+                    return replace(state, logs={**state.logs, site: operation})
+        return None
+
+    def _apply_vote(
+        self, state: NeighbourDay, validator: str, vote: Operation
+    ) -> NeighbourDay | None:
+        if not state.is_open:
+            if isinstance(vote, RecordBills) and state.bills is None:
+                state, is_decided = self._count(state, "the bills", validator, vote)
+                return replace(state, bills=vote) if is_decided else state
+            return None
+        match vote:
+            case Admit() if self._membership.is_attested:
+                return self._admit(state, validator, vote)
+            case ExcludeSite(epoch=state.epoch, site=site):
+                if site in self._sites and site not in state.excluded:
+                    return self._exclude(state, validator, vote)
+            case BanWorker(worker=worker):
+                if worker in self._membership.workers and worker not in state.banned:
+                    state, is_decided = self._count(state, worker, validator, vote)
+                    return replace(state, banned=(*state.banned, worker)) if is_decided else state
+            case AcceptPlan(epoch=state.epoch):
+                state, is_decided = self._count(state, "the plan", validator, vote)
+                return replace(state, result=vote) if is_decided else state
+        return None
+
+    def _count(
+        self, state: NeighbourDay, subject: str, validator: str, vote: Any
+    ) -> tuple[NeighbourDay, bool]:
+        """Store a validator's latest vote; return whether f + 1 validators have cast the same."""
+        votes = {**state.votes.get(subject, {}), validator: vote}
+        is_decided = Counter(votes.values())[vote] >= self._proof_quorum
+        return replace(state, votes={**state.votes, subject: votes}), is_decided
+
+    def _exclude(self, state: NeighbourDay, validator: str, vote: ExcludeSite) -> NeighbourDay:
+        state, is_agreed = self._count(state, vote.site, validator, vote)
+        if not is_agreed or vote.fault is Fault.SILENT:
+            # A validator that holds a proof also counts towards the quorum for silence.
+            votes = state.votes[vote.site].values()
+            count = sum(
+                isinstance(other, ExcludeSite) and other.stand_in == vote.stand_in
+                for other in votes
+            )
+            if count < self._timeout_quorum:
+                return state
+            vote = replace(vote, fault=Fault.SILENT)
+        workers = self._membership.workers
+        on_workers = {
+            subject: votes for subject, votes in state.votes.items() if subject in workers
+        }
+        excluded = {**state.excluded, vote.site: vote}
+        return replace(state, excluded=excluded, logs={}, votes=on_workers)
+
+    def _admit(self, state: NeighbourDay, validator: str, vote: Admit) -> NeighbourDay | None:
+        membership = self._membership
+        participants = (*self._sites, *membership.workers, *membership.validators)
+        if vote.participant == validator or vote.participant not in participants:
+            return None
+        admission = add_ballot(
+            state.admissions.get(vote.participant, Admission()),
+            validator,
+            is_accepted=vote.is_accepted,
+            reason=vote.reason[:REASON_LENGTH_MAX],
+            quorum=self._timeout_quorum,
+        )
+        if admission is None:
+            return None
+        return replace(state, admissions={**state.admissions, vote.participant: admission})
+
+
+class NeighbourClient(FollowingClient):
+    """The ledger client of a site or a worker, with the state that the records so far imply."""
+
+    def __init__(
+        self,
+        me: NodeId,
+        membership: LedgerMembership,
+        names: list[str],
+        signer: SupportsSigning,
+        records: Any,
+    ) -> None:
+        super().__init__(me, membership, names, signer, records)
+        self.rules = NeighbourApplication(membership)
+        self.view = self.rules.genesis()
+
+    def _apply(self, record: Record) -> None:
+        self.view = self.rules.next_state(self.view, record.client, record.operation) or self.view

@@ -1,0 +1,1 @@
+"""Masks, workers and validators around the protocol between neighbours [verification 1]."""

@@ -1,0 +1,287 @@
+"""A site's registered bid, against which each of its local solutions is checked [verification 2].
+
+A masked bid holds the site's problem without any price or penalty, and the recovery rows of its net
+demand, from which the values of each of its lines follow. A plain bid holds the problem itself.
+Both contain the site's stand-alone plan, which must have the net demand and the cost of its
+profile. That ties the bid's load and the level of its costs to what it would pay alone.
+"""
+
+import zipfile
+from dataclasses import replace
+from typing import Final, NamedTuple, Protocol
+
+import msgspec
+import numpy as np
+from scipy import linalg
+
+from veilgrid.coordination.loop import is_feasible
+from veilgrid.coordination.neighbour.site_data import SiteProfile
+from veilgrid.coordination.neighbour.subproblem import DeviceSolver, LocalSolution, SolveRequest
+from veilgrid.coordination.public.float_bytes import (
+    decode_checked_doubles,
+    decode_doubles,
+    encode_doubles,
+)
+from veilgrid.coordination.public.serialise import pack_site, unpack_site
+from veilgrid.errors import VeilgridError
+from veilgrid.grid.network import Floats
+from veilgrid.grid.site import Site
+from veilgrid.masked.edge_device import is_close_to_expected
+from veilgrid.masked.masking.dense_solver import (
+    DUAL_MAX,
+    GAP_MAX,
+    PRIMAL_MAX,
+    DenseSolution,
+    certificate,
+)
+from veilgrid.masked.masking.site_problem import SiteForm, site_form
+from veilgrid.masked.masking.transform import Mask, MaskedProblem, RecoveryRows, generate_mask
+from veilgrid.masked.messages import ProblemData
+from veilgrid.masked.neighbour.messages import UsedSolution
+from veilgrid.masked.site import SeedExpander
+from veilgrid.masked.task import with_linear
+from veilgrid.masked.worker import decode_problem
+
+DEMAND_MAX_PU: Final = 1e9
+COST_MAX: Final = 1e15
+"""The largest net demand and device cost of a solution, which keep the sums of a feeder finite."""
+
+FORECAST_TOLERANCE: Final = 1e-5
+"""How far a bid's stand-alone plan may be from its limits and, relatively, from the profile."""
+
+OBJECTIVE_TOLERANCE: Final = 1e-8
+"""How much a plain solution may cost more than the validator's own, relative to its terms."""
+
+
+class Bid(Protocol):
+    """A registered problem."""
+
+    def evaluate(
+        self, request: SolveRequest, variables: bytes, multipliers: bytes
+    ) -> LocalSolution | None:
+        """Return the net demand and the cost of an optimal solution, and None for any other."""
+        ...
+
+
+def verified_solution(bid: Bid, request: SolveRequest, used: UsedSolution) -> LocalSolution | None:
+    """Return the values that a site has passed to its agent, if they solve the request."""
+    demand = decode_checked_doubles(used.demand, *request.price.shape)
+    with np.errstate(all="ignore"):  # The bid and the solution are untrusted.
+        solution = bid.evaluate(request, used.variables, used.multipliers)
+        if demand is None or solution is None:
+            return None
+        is_usable = np.abs(demand).max() <= DEMAND_MAX_PU and abs(used.device_cost) <= COST_MAX
+        costs = np.array([used.device_cost]), np.array([solution.device_cost])
+        is_stated_truly = is_close_to_expected(solution.demand, demand) and is_close_to_expected(
+            *costs
+        )
+    return LocalSolution(demand, used.device_cost) if is_usable and is_stated_truly else None
+
+
+def problem_data(problem: MaskedProblem) -> ProblemData:
+    """Return the wire form of H', G' and h'."""
+    rows, width = problem.matrix.shape
+    return ProblemData(problem.digest, rows, width, problem.encoded)
+
+
+class _StoredMaskedBid(msgspec.Struct, frozen=True):
+    problem: ProblemData
+    linear: bytes
+    recovery_matrix: bytes
+    recovery_offset: bytes
+    cost_at_zero: float
+    standalone: bytes
+
+
+class MaskedBid:
+    """A masked problem with the recovery rows of the net demand, P before Q.
+
+    ``cost_at_zero`` is the cost of the devices where all masked variables are zero, and
+    ``standalone`` is the masked stand-alone plan.
+    """
+
+    def __init__(
+        self, problem: MaskedProblem, rows: RecoveryRows, cost_at_zero: float, standalone: Floats
+    ) -> None:
+        self.standalone = standalone
+        self.problem = problem
+        self.rows = rows
+        self.cost_at_zero = cost_at_zero
+        self._penalised: tuple[bytes, MaskedProblem] | None = None
+
+    def encode(self) -> bytes:
+        """Return the bytes whose digest is registered."""
+        stored = _StoredMaskedBid(
+            problem=problem_data(self.problem),
+            linear=encode_doubles(self.problem.linear),
+            recovery_matrix=encode_doubles(self.rows.matrix),
+            recovery_offset=encode_doubles(self.rows.offset),
+            cost_at_zero=self.cost_at_zero,
+            standalone=encode_doubles(self.standalone),
+        )
+        return msgspec.msgpack.encode(stored)
+
+    @classmethod
+    def decode(cls, data: bytes, profile: SiteProfile) -> "MaskedBid | None":
+        """Parse a bid; return None unless it is finite, convex and fits the profile."""
+        try:
+            stored = msgspec.msgpack.decode(data, type=_StoredMaskedBid)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            return None
+        problem = decode_problem(stored.problem)
+        if problem is None or not abs(stored.cost_at_zero) <= COST_MAX:
+            return None
+        width = len(problem.linear)
+        linear = decode_checked_doubles(stored.linear, width)
+        matrix = decode_checked_doubles(stored.recovery_matrix, profile.forecast.size, width)
+        offset = decode_checked_doubles(stored.recovery_offset, profile.forecast.size)
+        standalone = decode_checked_doubles(stored.standalone, width)
+        if linear is None or matrix is None or offset is None or standalone is None:
+            return None
+        rows = RecoveryRows(matrix=matrix, offset=offset)
+        with np.errstate(all="ignore"):
+            bid = cls(with_linear(problem, linear), rows, stored.cost_at_zero, standalone)
+            excess = problem.matrix @ standalone - problem.bound
+            is_valid = (
+                _is_convex(problem.quadratic)
+                and bool((excess <= FORECAST_TOLERANCE * problem.row_norms).all())
+                and _is_forecast(profile, bid._values(standalone))
+            )
+        return bid if is_valid else None
+
+    def _values(self, y: Floats) -> LocalSolution:
+        demand = self.rows.recover(y).reshape(2, -1)
+        return LocalSolution(demand, self.cost_at_zero + self.problem.objective(y))
+
+    def masked_problem(self, request: SolveRequest) -> MaskedProblem:
+        """Return the problem of a request: the bid with the price and the penalty of net demand."""
+        offset = self.rows.offset.reshape(request.price.shape)
+        price = request.price + request.curvature @ offset
+        linear = self.problem.linear + price.ravel() @ self.rows.matrix
+        return with_linear(self._with_penalty(request.curvature), linear)
+
+    def _with_penalty(self, curvature: Floats) -> MaskedProblem:
+        if not curvature.any():
+            return self.problem
+        if self._penalised is None or self._penalised[0] != curvature.tobytes():
+            matrix = self.rows.matrix
+            penalty = matrix.T @ (curvature @ matrix.reshape(2, -1)).reshape(matrix.shape)
+            quadratic = self.problem.quadratic + (penalty + penalty.T) / 2.0
+            self._penalised = curvature.tobytes(), replace(self.problem, quadratic=quadratic)
+        return self._penalised[1]
+
+    def evaluate(
+        self, request: SolveRequest, variables: bytes, multipliers: bytes, share: float = 1.0
+    ) -> LocalSolution | None:
+        """Check the conditions of optimality, within a share of the validators' tolerances."""
+        if len(variables) % 8 or len(multipliers) % 8:
+            return None
+        solution = DenseSolution(
+            y=np.frombuffer(variables, dtype="<i8"),
+            multipliers=np.frombuffer(multipliers, dtype="<i8"),
+        )
+        residuals = certificate(self.masked_problem(request), solution)
+        if not residuals.is_accepted(share * PRIMAL_MAX, share * DUAL_MAX, share * GAP_MAX):
+            return None
+        return self._values(solution.values)
+
+
+def _is_forecast(profile: SiteProfile, plan: LocalSolution) -> bool:
+    """Return whether a plan has the net demand and the device cost of a profile's forecast."""
+    stated = np.append(profile.forecast, profile.forecast_cost)
+    error = np.abs(np.append(plan.demand, plan.device_cost) - stated)
+    return bool((error <= FORECAST_TOLERANCE * np.maximum(np.abs(stated), 1.0)).all())
+
+
+def _is_convex(quadratic: Floats) -> bool:
+    """Return whether a matrix is symmetric and, up to rounding, positive semidefinite."""
+    size = float(np.abs(quadratic).max())
+    if not np.array_equal(quadratic, quadratic.T) or size > COST_MAX:
+        return False
+    try:
+        linalg.cholesky(quadratic + (1e-9 * size or 1.0) * np.eye(len(quadratic)))
+    except linalg.LinAlgError:
+        return False
+    return True
+
+
+class MaskedSite(NamedTuple):
+    """A site's problem in standard form, its secret mask, and the bid that these give."""
+
+    form: SiteForm
+    mask: Mask
+    bid: MaskedBid
+
+    def setpoints(self, variables: bytes) -> Floats:
+        """Recover the set-points (variable,) of a masked solution, inside their bounds."""
+        y = DenseSolution(y=np.frombuffer(variables, "<i8"), multipliers=np.zeros(0, np.int64))
+        site = self.form.site
+        return np.clip(self.mask.recover(y.values)[: len(site.linear)], site.lower, site.upper)
+
+
+def mask_site(site: Site, standalone: Floats, seed: bytes) -> MaskedSite:
+    """Mask a site's problem and its stand-alone set-points with the key from a secret seed."""
+    form = site_form(site, 1.0, 1.0)  # Any penalties make both net demands variables.
+    mask = generate_mask(
+        replace(form.problem, quadratic=form.unpenalised_quadratic), SeedExpander(seed)
+    )
+    key = mask.recovery_rows_for(slice(None))
+    x = np.concatenate([standalone, site.demand_p(standalone), site.demand_q(standalone)])
+    y = linalg.solve(key.matrix.T @ key.matrix, key.matrix.T @ (x - key.offset), assume_a="pos")
+    cost_at_zero = site.cost(key.offset[: form.setpoint_count])
+    bid = MaskedBid(mask.masked_problem(), mask.recovery_rows_for(form.coupling), cost_at_zero, y)
+    return MaskedSite(form, mask, bid)
+
+
+class PlainBid:
+    """A site's problem in plain text. A solution is checked by solving the problem again."""
+
+    def __init__(self, site: Site, standalone: Floats) -> None:
+        self.site = site
+        self.standalone = standalone
+        self.solver = DeviceSolver(site)
+
+    def encode(self) -> bytes:
+        """Return the bytes whose digest is registered."""
+        return msgspec.msgpack.encode([pack_site(self.site), encode_doubles(self.standalone)])
+
+    @classmethod
+    def decode(cls, data: bytes, profile: SiteProfile) -> "PlainBid | None":
+        """Parse a bid; return None if it is malformed or does not fit the profile."""
+        try:
+            packed, standalone = msgspec.msgpack.decode(data, type=tuple[bytes, bytes])
+            bid = cls(unpack_site(packed), decode_doubles(standalone))
+            plan = bid._values(bid.standalone)
+            return bid if plan is not None and _is_forecast(profile, plan) else None
+        except (ValueError, LookupError, TypeError, zipfile.BadZipFile, VeilgridError):
+            return None
+
+    def _values(self, x: Floats) -> LocalSolution | None:
+        """Return the net demand and the cost of set-points, or None if they are infeasible."""
+        site = self.site
+        excess = np.maximum(site.lower - x, x - site.upper).max()
+        if not (excess <= PRIMAL_MAX and is_feasible(site, x)):
+            return None
+        return LocalSolution(np.array([site.demand_p(x), site.demand_q(x)]), site.cost(x))
+
+    def evaluate(
+        self,
+        request: SolveRequest,
+        variables: bytes,
+        multipliers: bytes,  # noqa: ARG002 - a plain solution has none
+    ) -> LocalSolution | None:
+        """Check that the set-points are feasible and cost no more than the optimum."""
+        x = decode_checked_doubles(variables, len(self.site.linear))
+        solution = None if x is None else self._values(x)
+        if solution is None:
+            return None
+        terms = _objective_terms(request, solution)
+        best = _objective_terms(request, self.solver.solve(request))
+        tolerance = OBJECTIVE_TOLERANCE * max(1.0, float(np.abs(best).sum()))
+        return solution if terms.sum() <= best.sum() + tolerance else None
+
+
+def _objective_terms(request: SolveRequest, solution: LocalSolution) -> Floats:
+    demand = solution.demand
+    price = request.price + request.curvature @ demand / 2.0
+    return np.append(price * demand, solution.device_cost)

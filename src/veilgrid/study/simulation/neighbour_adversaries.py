@@ -1,0 +1,231 @@
+"""Byzantine sites, workers and validators of a day without a coordinator [verification 8]."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+
+from veilgrid.coordination.neighbour.site_data import SiteData
+from veilgrid.grid.network import Floats
+from veilgrid.ledger.day.client import client_of, send_all
+from veilgrid.ledger.neighbour.application import AcceptPlan, BanWorker, Fault
+from veilgrid.machine import Effect, Event, NodeId, Received, Send
+from veilgrid.masked.masking.dense_solver import DUAL_MAX, DenseSolution, certificate
+from veilgrid.masked.masking.transform import QUANTUM
+from veilgrid.masked.messages import SolutionMessage
+from veilgrid.masked.neighbour.assembly import Roles
+from veilgrid.masked.neighbour.bids import problem_data
+from veilgrid.masked.neighbour.messages import (
+    LOG_DOMAIN,
+    LogPart,
+    MaskedTask,
+    Receipt,
+    SignedMessage,
+    WrongSolution,
+)
+from veilgrid.masked.neighbour.roster import Roster
+from veilgrid.masked.neighbour.site import Site
+from veilgrid.masked.neighbour.solvers import LocalSolver, OutsourcedSolver
+from veilgrid.masked.neighbour.validator import Validator
+from veilgrid.masked.neighbour.worker import Worker
+from veilgrid.masked.task import SolveTask, WorkerSolution, sign_solution, with_linear
+from veilgrid.study.simulation.adversaries import WRONG_SOLUTIONS, SolutionFalsifier
+from veilgrid.study.simulation.faults import ByzantineNode
+from veilgrid.study.simulation.strategies import SiteStrategy, StrategicSite
+
+SITE_KINDS: Final = (
+    "silent",
+    "no-bid",
+    "false-bid",
+    "falsifying",
+    "false-message",
+    "denying",
+    "framing",
+    "two-logs",
+)
+
+
+@dataclass(frozen=True)
+class _FalseCost(SiteStrategy):
+    """Solve for a price that is a tenth lower than the one that follows from the messages."""
+
+    since: int
+
+    def price(self, iteration: int, price: Floats) -> Floats:
+        return 0.9 * price if iteration >= self.since else price
+
+
+@dataclass(frozen=True)
+class _FalseDemand(SiteStrategy):
+    """Report a little less than the net demand; without flexible devices, from the start."""
+
+    since: int
+
+    def demand(self, iteration: int, demand: Floats) -> Floats:
+        return demand - 1e-4 if iteration >= self.since else demand
+
+
+class MaliciousSite(StrategicSite):
+    """A site that deviates in one of the ways of :data:`SITE_KINDS`, from iteration ``since`` on.
+
+    - ``false-bid`` registers a problem whose load differs from its forecast.
+    - ``falsifying`` changes its linear cost, and ``false-message`` the demand that it reports.
+    - ``denying`` pretends that no message reaches it, so that a neighbour seems to be silent.
+    - ``framing`` forges receipts, and accuses workers with parts of their right solutions.
+    - ``two-logs`` sends half of the validators another log.
+    """
+
+    def __init__(
+        self, roster: Roster, data: SiteData, *arguments: Any, kind: str, since: int, **options: Any
+    ) -> None:
+        strategy = SiteStrategy()
+        if kind == "falsifying" and data.profile.is_flexible:
+            strategy = _FalseCost(since)
+        elif kind in ("falsifying", "false-message"):
+            strategy = _FalseDemand(since if data.profile.is_flexible else 0)
+        elif kind == "false-bid":
+            data = data._replace(site=replace(data.site, load_p=data.site.load_p - 1e-3))
+        super().__init__(roster, data, *arguments, strategy=strategy, **options)
+        self._kind = kind
+        self._since = since
+        self._has_begun = False
+        self._last_task: MaskedTask | None = None
+
+    def _register(self, solver: LocalSolver | None) -> list[Effect]:
+        return [] if self._kind == "no-bid" else super()._register(solver)
+
+    def handle(self, event: Event) -> list[Effect]:
+        """Advance by one event, and change what goes in or out."""
+        self._has_begun |= self.iteration >= self._since
+        kind = self._kind if self._has_begun else ""
+        message = event.message if isinstance(event, Received) else None
+        if kind == "silent" or (kind == "denying" and isinstance(message, SignedMessage)):
+            return []
+        accusations = self._accuse(message) if kind == "framing" else []
+        effects = super().handle(event)
+        for effect in effects:
+            if isinstance(effect, Send) and isinstance(effect.message, MaskedTask):
+                self._last_task = effect.message
+        if kind in ("framing", "two-logs"):
+            effects = [self._forge_log(effect, kind) for effect in effects]
+        return [*effects, *accusations]
+
+    def _accuse(self, message: Any) -> list[Effect]:
+        """Present a worker's solution as it is, and with its two vectors divided elsewhere."""
+        solver, task = self.solver, self._last_task
+        if not (isinstance(message, SolutionMessage) and isinstance(solver, OutsourcedSolver)):
+            return []
+        if task is None or self._epoch is None or self._epoch.request is None:
+            return []
+        problem = problem_data(solver.masked.bid.masked_problem(self._epoch.request.arguments[0]))
+        shifted = msgspec.structs.replace(
+            message,
+            variables=message.variables[:-8],
+            multipliers=message.variables[-8:] + message.multipliers,
+        )
+        return [
+            effect
+            for solution in (message, shifted)
+            for effect in send_all(
+                self._membership.validators, WrongSolution(task, problem, solution)
+            )
+        ]
+
+    def _forge_log(self, effect: Effect, kind: str) -> Effect:
+        if not (isinstance(effect, Send) and isinstance(effect.message, LogPart)):
+            return effect
+        if kind == "two-logs" and self._membership.validators.index(effect.to) % 2:
+            return effect
+        field = "digest" if kind == "framing" else "signature"
+        entries = tuple(
+            msgspec.structs.replace(entry, **{field: bytes(len(getattr(entry, field)))})
+            if isinstance(entry, Receipt)
+            else entry
+            for entry in effect.message.entries
+        )
+        part = msgspec.structs.replace(effect.message, entries=entries)
+        signature = self._signer.sign(LOG_DOMAIN, part.statement(self._membership.day))
+        return Send(effect.to, msgspec.structs.replace(part, signature=signature))
+
+
+class MaliciousWorker(Worker):
+    """A worker that falsifies its solutions, or that answers no task from number ``since`` on.
+
+    A ``borderline`` worker makes its solutions just as wrong as the validators still accept.
+    """
+
+    def __init__(self, *arguments: Any, kind: str, since: int) -> None:
+        super().__init__(*arguments)
+        self._kind = kind
+        self._since = since
+        self._falsifier = SolutionFalsifier(kind, self.me, self.signer)
+
+    def _on_request(self, site: str, request: MaskedTask) -> list[Effect]:
+        is_silent = self._kind == "silent" and request.task.iteration + 1 >= self._since
+        return [] if is_silent else super()._on_request(site, request)
+
+    def _prepare_submission(self, task: SolveTask, submission: WorkerSolution) -> WorkerSolution:
+        if self._kind in WRONG_SOLUTIONS:
+            return self._falsifier.falsify(task, submission)
+        customer = self._customers[task.site]
+        request = customer.started
+        if self._kind != "borderline" or request is None:
+            return submission
+        problem = with_linear(customer.problems[request.problem], np.frombuffer(request.linear))
+        solution = submission.solution
+
+        def with_error(error: float) -> DenseSolution:
+            multipliers = solution.multipliers.copy()
+            multipliers[multipliers.argmax()] += round(error / QUANTUM)
+            return DenseSolution(y=solution.y, multipliers=multipliers)
+
+        probe = 1e-2
+        error = 0.99 * probe * DUAL_MAX / certificate(problem, with_error(probe)).dual
+        return sign_solution(task, with_error(error), self.me, self.signer)
+
+
+class MaliciousValidator(Validator):
+    """A validator that accuses everybody and votes for payments in favour of the first site."""
+
+    def _take_due_actions(self) -> list[Effect]:
+        effects = super()._take_due_actions()
+        membership, epoch = self.membership, self.view.epoch
+        if not self.view.is_open or not self._is_first_time("lie", epoch):
+            return effects
+        for site in membership.clients:
+            effects += self._vote_to_exclude(site, Fault.FALSIFIED, "it is accused at random")
+        payments = (-(10**9), 10**9, *[0] * (len(membership.buses) - 2))
+        return effects + self.clients.submit(
+            self.me,
+            *(BanWorker(membership.day, worker) for worker in membership.workers),
+            AcceptPlan(membership.day, epoch, "converged", 1, True, bytes(32), (), payments),
+        )
+
+    def _vote_on_result(self) -> list[Effect]:
+        return []
+
+
+def byzantine_roles(adversaries: Iterable[ByzantineNode]) -> Roles:
+    """Return the factory of each role; validators that only alter messages are wrapped later."""
+    by_name = {adversary.node: adversary for adversary in adversaries}
+
+    def site(roster: Roster, data: SiteData, *arguments: Any, **options: Any) -> Site:
+        adversary = by_name.get(client_of(data.profile.name))
+        if adversary is None:
+            return Site(roster, data, *arguments, **options)
+        behaviour = {"kind": adversary.kind, "since": adversary.since}
+        return MaliciousSite(roster, data, *arguments, **behaviour, **options)  # type: ignore[arg-type]
+
+    def worker(me: NodeId, *arguments: Any) -> Worker:
+        adversary = by_name.get(me)
+        if adversary is None:
+            return Worker(me, *arguments)
+        return MaliciousWorker(me, *arguments, kind=adversary.kind, since=adversary.since)
+
+    def validator(me: NodeId, *arguments: Any, **options: Any) -> Validator:
+        is_wrong = me in by_name and by_name[me].kind == "wrong-verdicts"
+        return (MaliciousValidator if is_wrong else Validator)(me, *arguments, **options)
+
+    return Roles(site=site, worker=worker, validator=validator)
