@@ -36,6 +36,8 @@ class SourceEntry(msgspec.Struct, frozen=True, kw_only=True):
         The public key of its credential file, which certifies the key that the source generates.
     failure : (scenario,), 0..1
         For ``capacity``: its failure probability in each scenario.
+    bus, capability
+        For ``market``: the bus that it is connected to, and a verified limit of its orders.
     region
         The region whose committee it sends to, if there are regions.
     party
@@ -50,6 +52,8 @@ class SourceEntry(msgspec.Struct, frozen=True, kw_only=True):
     baseline: float | None = None
     reliability: float | None = None
     failure: tuple[float, ...] = ()
+    bus: str = ""
+    capability: float | None = None
     region: str = ""
     party: int | None = None
     invitation: str
@@ -96,6 +100,13 @@ class QueryDefinition(msgspec.Struct, frozen=True, kw_only=True):
         For ``market``: the price range and the tick size.
     rule
         For ``market``: the pricing rule; if empty, it is selected from the number of sources.
+    screen, price_score, size_share, penalty, mild_penalty, recovery
+        For ``market``: whether orders are flagged, capped and weighted, and by which
+        :class:`~veilgrid.analytics.market.screening_rules.ScreeningRules`.
+    network, quantity_unit
+        For ``market``: the network and its loads as JSON, and the unit of the orders' quantities.
+    period
+        For ``market``: the period in UTC for which each source can fetch its own amount.
     """
 
     function: str
@@ -122,6 +133,15 @@ class QueryDefinition(msgspec.Struct, frozen=True, kw_only=True):
     price_upper: float | None = None
     price_step: float | None = None
     rule: Literal["", "uniform-price", "trade-reduction"] = ""
+    screen: bool | None = None
+    price_score: float | None = None
+    size_share: float | None = None
+    penalty: float | None = None
+    mild_penalty: float | None = None
+    recovery: float | None = None
+    network: str = ""
+    quantity_unit: Literal["", "kW", "MW", "kWh", "MWh"] = ""
+    period: Literal["", "day", "month"] = ""
 
 
 class SingleQueryFile(QueryDefinition, frozen=True, kw_only=True):

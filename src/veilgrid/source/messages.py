@@ -97,6 +97,9 @@ class OrderEncoding(msgspec.Struct, frozen=True):
         The bit weights of a price, in ticks above the lowest.
     digits
         The number of hexadecimal digits in a price.
+    weight_scale
+        A further factor on the revealed trade; omitted unless orders are screened or checked
+        against a network.
     """
 
     scale: float
@@ -106,6 +109,12 @@ class OrderEncoding(msgspec.Struct, frozen=True):
     step: float
     price: tuple[int, ...]
     digits: int
+    weight_scale: int | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def trade_scale(self) -> float:
+        """Fixed-point units per unit of a traded quantity."""
+        return self.scale * (1 if self.weight_scale is msgspec.UNSET else self.weight_scale)
 
 
 Encoding = ReadingEncoding | OrderEncoding

@@ -65,6 +65,8 @@ class Result:
         The name of the query; empty if the committee has only one.
     award
         In a market, the quantity that the source bought; negative if it sold.
+    price
+        In a market, the price of the source's zone; None if nobody trades there.
     """
 
     round: int
@@ -74,6 +76,7 @@ class Result:
     line: str = ""
     question: str = ""
     award: float | None = None
+    price: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -316,9 +319,9 @@ class Sender:
                 if offer.order is None or padded is None:
                     return result
                 seeds = session, len(elements), dict(keys.master_seeds)
-                return replace(
-                    result, award=decode_award(offer.order, bytes.fromhex(padded), *seeds)
-                )
+                award = decode_award(offer.order, bytes.fromhex(padded), *seeds)
+                price = result.figure.get("prices", {}).get(source, result.figure["price"])
+                return replace(result, award=award, price=price)
             case "again":
                 self._notify(response.detail)
                 return None

@@ -137,13 +137,20 @@ def decode_award(
     session, size, master_seeds
         The message's session, its number of elements, and the source's master seeds.
     """
+    return remove_pad(padded, session, size, master_seeds) / encoding.trade_scale
+
+
+def remove_pad(
+    padded: bytes, session: bytes, size: int, master_seeds: Mapping[Members, bytes]
+) -> int:
+    """Return a traded quantity in fixed-point units; see :func:`decode_award`."""
     pad = 0
     for members, master in master_seeds.items():
         pad += _stream(_seed(session, members, master), members, size + 1)[-1]
     scaled = (int.from_bytes(padded, "little") - pad) % PRIME
     scaled = scaled if scaled <= PRIME // 2 else scaled - PRIME
     quantity_units = abs(scaled) // AWARD_SCALE
-    return (quantity_units if scaled > 0 else -quantity_units) / encoding.scale
+    return quantity_units if scaled > 0 else -quantity_units
 
 
 def _bits(weights: Sequence[int], remainder: int) -> list[int]:
