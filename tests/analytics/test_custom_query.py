@@ -8,8 +8,7 @@ import pytest
 import veilgrid
 from tests.committee.test_combined_service import Service
 from tests.support.standing_committee import agreed_on
-from veilgrid.analytics.api.custom import run_query
-from veilgrid.analytics.custom import private_query
+from veilgrid import private_query, run_query
 from veilgrid.committee.config_checks import check_committee
 
 READINGS = pd.DataFrame(

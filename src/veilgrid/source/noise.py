@@ -147,8 +147,12 @@ def skellam(randomness: Randomness, variance: Fraction, count: int) -> list[int]
     noise made of shares is of this kind.
     """
     _, thresholds = poisson_cdf_table(variance / 2)
-    bits = RandomBits(randomness)
-    draws = [bisect_right(thresholds, bits.bits(TABLE_BITS)) for _ in range(2 * count)]
+    size = TABLE_BITS // 8
+    data = randomness.random_bytes(2 * count * size)
+    draws = [
+        bisect_right(thresholds, int.from_bytes(data[at : at + size]))
+        for at in range(0, len(data), size)
+    ]
     return [first - second for first, second in zip(draws[:count], draws[count:], strict=True)]
 
 

@@ -130,6 +130,8 @@ class TableAggregate:
         )
         if "regions" in cost:
             report["regions"] = cost["regions"]
+        if "fences" in output:
+            report["fences"] = [fence / round_.plan().scale for fence in output["fences"]]
         if history:
             self._record(history, number, output, report)
         return AggregateRun(report, estimate, round_.plan())

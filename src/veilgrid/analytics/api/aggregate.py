@@ -21,7 +21,8 @@ from veilgrid.analytics.dp.run_continual import publish_feed
 from veilgrid.analytics.inputs.readings import read_readings
 from veilgrid.analytics.inputs.table import INPUTS_MAX, TableLike, open_table
 from veilgrid.analytics.reputation.store import RoundHistory
-from veilgrid.mpc.session.threshold import cheaters_detected
+from veilgrid.errors import Finding
+from veilgrid.mpc.session.threshold import cheaters_detected, has_honest_majority
 
 
 def aggregate(
@@ -145,6 +146,10 @@ def aggregate(
     table, unit, warnings = read_readings(
         source, skips_bad_rows=skip_bad_rows, is_series=feed is not None
     )
+    has_majority = has_honest_majority(config.parties, config.degree)
+    if not has_majority and function in ("mean", "weighted-mean") and epsilon is None:
+        problem = "without an honest majority a mean has no confidence interval"
+        warnings = [*warnings, Finding("--degree", problem, "the risk-adjusted value is the mean")]
     input_fields = {"unit": unit, "remarks": observer.report_warnings(warnings)}
     if request.feed is not None:
         report = publish_feed(table, spec, request.feed, config, observer.privacy_notice)

@@ -248,7 +248,10 @@ class AggregateResult(QueryResult):
         the two, and the plausibility check; None unless ``rating`` was given.
     round, conduct
         The round's number and the sources that deviated from the median; set if ``history`` was
-        given.
+        given. No source is listed if the reliabilities are secret.
+    fences
+        With ``history`` and either noise or regions: the range outside which a reading lowers its
+        source's reliability.
     """
 
     function: str
@@ -276,6 +279,7 @@ class AggregateResult(QueryResult):
     electrical_check: PlausibilityCheck | None = None
     round: int | None = None
     conduct: tuple[SourceDeviation, ...] = ()
+    fences: tuple[float, float] | None = None
     plot_data: AggregatePlotData | None = field(default=None, repr=False, compare=False)
 
 

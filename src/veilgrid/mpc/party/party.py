@@ -203,7 +203,9 @@ class Party:
             return self.decide(Finished(stop.value, state.round + 1, state.bytes_sent))
         except CheckFailed as error:
             return _abort.fail(self, error.reason, error.cheaters)
-        except (InputError, RunAborted) as error:
+        except RunAborted as error:
+            return self.decide(Aborted(error.reason, [], "refused"))
+        except InputError as error:
             return self.decide(Aborted(str(error), [], "refused"))
         if state.is_aborted:  # The round was only checked for evidence; no further one follows.
             state.coroutine = None
