@@ -58,6 +58,7 @@ nav:
       - Coordination: docs/protocols/coordination.md
       - Sealed: docs/protocols/sealed.md
       - Masked: docs/protocols/masked.md
+      - Verification: docs/protocols/verification.md
       - MPC: docs/protocols/mpc.md
       - Private analytics: docs/protocols/analytics.md
       - Committee clients: docs/protocols/committee-client.md
