@@ -85,6 +85,7 @@ HOMES = {
         DRAWN,
         FED_IN,
     ),
+    "net without generation": ({"usage": ANNA, "generation": np.nan, "net": ANNA}, ANNA, 0),
     "no export": ({"consumption": ANNA, "production": SUN, "import": DRAWN}, DRAWN, FED_IN),
     "battery": (
         {"load": ANNA, "PV": SUN, "battery charge": CHARGE, "battery discharge": DISCHARGE},
@@ -282,12 +283,24 @@ def test_settings_that_are_too_deep_or_too_long_are_rejected(text):
         "{t:%F %R},{i}",
         "{t:%a %b %d %Y %T} GMT+0200 (Central European Summer Time),{i}",
         "{t:%d/%b/%Y %R},{i}",
+        "{t:%F},{t:%R},{i}",
+        "{t:%Y%m%d}\t{t.hour}\t{i}",
     ],
 )
 def test_times_and_values_need_no_header(form):
     data = read(lines(form), "anna_kwh.csv", zone=ZONE)
     assert data.horizon.start == HOURS[0].isoformat()
     assert_energy(data.meters["anna"], ANNA)
+
+
+def test_a_time_that_stands_in_many_rows_is_not_that_of_the_readings():
+    text = "Xa,Xb,Xc,usage\n" + lines("{t:%F},{t:%F} 23:18:33,{t:%R},{i}")
+    assert_energy(read(text, "anna_kwh.csv").meters["anna"], ANNA)
+
+
+def test_two_series_that_nothing_tells_apart_are_not_added():
+    with pytest.raises(InputError, match="is already in row"):
+        read(table(HOURS.repeat(2), value=np.ravel([DRAWN, FED_IN], "F")), "anna_kwh.csv")
 
 
 def test_series_that_stand_one_below_the_other_are_one_meter(read_folder):

@@ -147,11 +147,18 @@ def _choose_columns(
     candidates: Mapping[str, Sequence[int]], header: Sequence[str], sample: Sequence[NumberedRow]
 ) -> dict[str, int]:
     """Choose one column for each role. Among several, times in UTC are the least ambiguous."""
+
+    def is_coarse(position: int) -> bool:
+        """Return whether one time stands in many rows, as that of a revision does."""
+        first = [row[position] for _, row in sample[:20] if position < len(row)]
+        return 4 * len({*first}) <= len(first)
+
     position_by_role = {
         role: min(
             positions,
             key=lambda position: (
                 header[position] != role,
+                role != "date" and is_coarse(position),
                 "utc" not in header[position].lower(),
                 position,
             ),

@@ -269,7 +269,7 @@ class Assembler:
             self.diagnostics.add_warning(plain.location(), problem)
         else:
             problem = "may be the import, the export or their balance"
-            self._reject_direction(plain, problem)
+            self._reject_direction(plain, problem, "ignore")
 
     def _net_demand(self, demand: Series, generation: Series) -> Series:
         """Subtract a meter's generation, unless its other column is the net demand already."""
@@ -352,7 +352,7 @@ class Assembler:
         error = series.unclear(problem + more, advice, "net", Unclear)
         self.diagnostics.errors.append(replace(error, where=series.location(int(is_odd.argmax()))))
 
-    def _reject_direction(self, series: Series, problem: str) -> None:
+    def _reject_direction(self, series: Series, problem: str, role: str = "export") -> None:
         channel, setting = series.channel, _direction_setting(series, "export")
         advice = f'if it is the feed-in, {setting}; otherwise "import" or "net"'
         if channel.is_table:
@@ -360,7 +360,7 @@ class Assembler:
         elif channel.label.role in ("", "generation"):
             advice = f"pass --direction; or, {advice}"
         is_signed = (series.kwh < 0).any() and (series.kwh > 0).any()
-        role = "net" if is_signed and channel.label.role != "generation" else "export"
+        role = "net" if is_signed and channel.label.role != "generation" else role
         self.diagnostics.errors.append(series.unclear(problem, advice, role, Unclear))
 
     def _check_not_solar(self, series: Series, *, is_alone: bool) -> None:

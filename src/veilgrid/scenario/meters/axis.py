@@ -331,7 +331,9 @@ class RowTimes:
         order = order[~is_skipped[order]] if not is_skipped.all() else order
         rows, instants = rows[order], instants[order]
         is_repeated = np.diff(instants, prepend=-np.inf) == 0
-        for index in np.flatnonzero(is_repeated & (is_strict | ~is_blank[rows]))[:1000]:
+        # Times that repeat throughout belong to two series, even if one of them is always zero.
+        is_checked = is_strict or is_repeated.mean() > 0.25
+        for index in np.flatnonzero(is_repeated & (is_checked | ~is_blank[rows]))[:1000]:
             row, other = rows[index], rows[index - 1]
             if is_strict or not self._zone or self._other_cells(row) != self._other_cells(other):
                 text, line = self._columns[self._position][row], self._grid.rows[other][0]

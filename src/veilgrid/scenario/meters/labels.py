@@ -90,7 +90,7 @@ _OTHER_COMMODITY: Final = re.compile(
 )
 _EQUIPMENT: Final = re.compile(r"pv|solar|anlage|plant|batter|speicher|wallbox|charger|pump|wind")
 _BRACKET: Final = re.compile(r"\s*[\[(（]\s*(?:in )?([^\[\]()（）]*?)\s*[\])）]")
-_BARE_UNIT: Final = re.compile(r"(?:^|[\s_,./]+)(?:in[ _])?([kmg]?wh?)$", re.IGNORECASE)
+_BARE_UNIT: Final = re.compile(r"(?:^|[\s_,./]+)(?:in[ _])?([kmg]?wh?|k[ _]wh?)$", re.IGNORECASE)
 _OTHER_BARE_UNIT: Final = re.compile(r"(?i)(?<![^\W_])[km]?varh?$|(?-i:\bkVAh?$|\bR[-+−]$)")
 EXTENSIONS: Final = re.compile(r"(\.(csv|tsv|txt|xls[xm]?|ods|gz|json))+$", re.IGNORECASE)
 _DATE: Final = re.compile(

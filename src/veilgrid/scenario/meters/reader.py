@@ -55,16 +55,19 @@ def read_meters(
         If a file cannot be read or is ambiguous. The errors of all files are listed. If settings
         would decide, it is an ``UnclearInput``, which has the questions.
     """
-    read = partial(_read_with, sources, options, (first_day, last_day), horizon)
+    days = first_day, last_day
     try:
-        return read(diagnostics, [])
+        return _read_with(sources, options, days, horizon, diagnostics, [])
     except UnclearInput as error:
-        tried = options.tries_settings and try_proposals(
-            error.questions, partial(read, Diagnostics())
-        )
-        if not tried:
-            raise
-        raise UnclearInput([*error.findings, tried], error.questions, error.settings_path) from None
+        # The totals do not depend on the zone, which the files may lack as well.
+        for zone in dict.fromkeys([options.zone, options.zone or "UTC"]):
+            trial = partial(
+                _read_with, sources, replace(options, zone=zone), days, horizon, Diagnostics()
+            )
+            if tried := options.tries_settings and try_proposals(error.questions, trial):
+                findings = [*error.findings, tried]
+                raise UnclearInput(findings, error.questions, error.settings_path) from None
+        raise
 
 
 def _read_with(

@@ -183,9 +183,9 @@ def _table(file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics) ->
     if first is None:
         index = _MATCHER.find_header_row(rows)[0]
         first = index + 1 + (index + 1 < len(rows) and _is_units_row(rows[index + 1][1]))
-    if first == 0 and len(rows[0][1]) == 2 and is_time(rows[0][1][0]):
-        diagnostics.add_warning(file, "has no header, and is read as times and values")
-        rows, first = [(rows[0][0], ["time", "value"]), *rows], 1
+    if first == 0 and (header := _implied_header([cells for _, cells in rows[:30]])):
+        diagnostics.add_warning(file, f"has no header, and is read as {', '.join(header)}")
+        rows, first = [(rows[0][0], header), *rows], 1
     if first == 0:
         advice = "add a first row such as time,import [kWh]"
         raise InputError([Finding(f"{file} row {rows[0][0]}", "is not a header", advice)])
@@ -206,6 +206,20 @@ def _table(file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics) ->
         units=rows[first - 1][1] if has_units else (),
     )
     return [_unfold_days(_stack_blocks(grid), diagnostics)]
+
+
+def _implied_header(rows: Sequence[list[str]]) -> list[str]:
+    """Return the header of a single series that has none; empty if its columns are unclear."""
+    if not all(len(cells) == len(rows[0]) and is_time(cells[0]) for cells in rows):
+        return []
+    if len(rows[0]) == 2:
+        return ["time", "value"]
+    if len(rows[0]) != 3 or ":" in rows[0][0]:
+        return []
+    if all(_CLOCK.fullmatch(cells[1]) for cells in rows):
+        return ["date", "time", "value"]
+    counts = [[str(n) for n in range(first, first + 20)] for first in (0, 1)]
+    return ["date", "hour", "value"] if [cells[1] for cells in rows[:20]] in counts else []
 
 
 def _stack_blocks(grid: Grid) -> Grid:

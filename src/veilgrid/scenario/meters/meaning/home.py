@@ -40,6 +40,7 @@ class Home:
         self._prefer_declared()
         if 1 < len(self.labels) <= _COLUMNS_MAX:
             self._drop_repeats()
+            self._drop_idle_plant()
             self._check_words()
             self._balances = find_balances(list(self.labels))
             self._find_grid_columns()
@@ -110,6 +111,17 @@ class Home:
             ]
             if twins or (column.is_idle and role not in ("import", "export")):
                 self._drop([column])
+
+    def _drop_idle_plant(self) -> None:
+        """Leave out a plain column that equals the consumption, because nothing is generated."""
+        plain, plants = self._having(""), self._having("generation")
+        drawn = self._having("import", "consumption")
+        if len(plain) != 1 or not all(c.is_idle for c in (*plants, *self._having("export"))):
+            return
+        if len(drawn) == 1 and np.array_equal(plain[0].kwh, drawn[0].kwh):
+            self._drop([*plain, *plants])
+        elif not drawn:
+            self._drop(plants)
 
     def _check_words(self) -> None:
         """Distrust a known word among unknown ones if another column claims the same role."""
