@@ -125,7 +125,7 @@ def test_each_home_plans_alone_if_a_member_claims_more_than_the_network_carries(
     with ExitStack() as stack:
         server = stack.enter_context(ThreadServer(DearPriceFeed, "127.0.0.1:0", ""))
         found(tmp_path, f"http://{server.address}/prices", *rules)
-        claim = "interval,c\n" + "".join(f"{interval},2.0\n" for interval in range(4))
+        claim = "interval,c\n" + "".join(f"{interval},0.95\n" for interval in range(4))
         (tmp_path / "offline" / "sites" / "offline-site" / "load_p_mw.csv").write_text(claim)
         processes = {
             config.stem: stack.enter_context(

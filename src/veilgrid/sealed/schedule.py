@@ -204,6 +204,7 @@ class TaskSchedule:
         self.public_parameters = self._initial_params = (
             self.public_parameters.with_tightening_margin(SAFETY_MARGIN_PU)
         )
+        self._closed_ratings = self.public_parameters.closed_ratings(SAFETY_MARGIN_PU)
         self._passes, self._residual = 0, math.inf
         self._changed_at: dict[int, int] = {}
         self._infeasibility_check_count = 0
@@ -229,6 +230,15 @@ class TaskSchedule:
     def participating_buses(self) -> tuple[int, ...]:
         """Buses whose sites take part in the coordination."""
         return tuple(bus for bus in self.flexible if bus not in self.excluded)
+
+    @property
+    def can_plan(self) -> bool:
+        """False if public facts rule out a joint plan: too few members, or a limit of zero.
+
+        A limit of zero leaves no room for the safety margin, and every network step would search
+        in vain until its last pass.
+        """
+        return not (self.group_rule.problem(self.excluded) or self._closed_ratings)
 
     @property
     def fallback_buses(self) -> tuple[int, ...]:
@@ -398,6 +408,7 @@ class TaskSchedule:
                 self._on_spot_check(result, iteration)
             case "no_plan":
                 self.status = INFEASIBLE
+                self.infeasible_limits = [[row, t, 0.0] for row, t in self._closed_ratings]
                 self._set_next_task(DONE, iteration)
             case _:
                 invariant(kind == CERTIFICATE, "no task follows the end of a day")
@@ -492,7 +503,7 @@ class TaskSchedule:
 
     def _start_admm(self) -> None:
         """Check the group before anything about it is opened. Each exclusion leads here too."""
-        self._set_next_task(NO_PLAN if self.group_rule.problem(self.excluded) else STATE, 1)
+        self._set_next_task(STATE if self.can_plan else NO_PLAN, 1)
 
     def _on_state(self, result: dict[str, Any], iteration: int) -> None:
         previous, active_set = (

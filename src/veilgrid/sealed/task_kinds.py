@@ -28,7 +28,7 @@ CERTIFICATE: Final = "certificate"
 """Sites prove their plans feasible and optimal, and the parties compute the payments."""
 
 NO_PLAN: Final = "no_plan"
-"""Too few members are left. The parties only confirm that they agree on this, and open nothing."""
+"""No joint plan is possible. The parties only confirm that they agree on this, and open nothing."""
 
 DONE: Final = "done"
 """The day has ended, and no computation follows."""

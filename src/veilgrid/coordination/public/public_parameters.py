@@ -9,7 +9,8 @@ The *price unit* is the highest tariff rounded up to a power of two.
 """
 
 import hashlib
-from dataclasses import dataclass, replace
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any, Final
 
@@ -104,6 +105,8 @@ class PublicParameters:
         are not revealed.
     voltage_limits : (bus,), per-unit of the tree's base, None = unbounded
         Lower and upper limits without any margin, for the AC power flow.
+    connection_max : by bus, per-unit
+        The largest net demand, in either direction, that a site may need. Other buses have none.
     """
 
     limits: Limits
@@ -116,6 +119,7 @@ class PublicParameters:
     voltage_limits: tuple[Floats | None, Floats | None] = (None, None)
     penalty_scale: Floats | None = None
     hidden_price_bits: int = 0
+    connection_max: Mapping[int, float] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         invariant(len(self.inverse_penalty_p) == len(self.limits.tree), "one penalty per bus")
@@ -207,6 +211,15 @@ class PublicParameters:
         return replace(
             self, inverse_penalty_p=inverse_penalty_p, inverse_penalty_q=inverse_penalty_q
         )
+
+    def closed_ratings(self, margin: float) -> list[tuple[int, int]]:
+        """Return a row and the interval of each rating that leaves no room beyond a margin."""
+        limits = self.limits
+        shape = self.bus_count, self.interval_count
+        reduction = limits.correction.rating if limits.correction else 0.0
+        room = np.broadcast_to(limits.tree.rating_pu[:, np.newaxis] - reduction, shape)
+        closed = np.argwhere(room <= margin).tolist()
+        return [(2 * self.bus_count + bus, t) for bus, t in closed if bus != limits.tree.root]
 
     @cached_property
     def charging_flow(self) -> Floats:
@@ -307,6 +320,7 @@ class PublicParameters:
             *(tree.base_pu, tree.conductance_pu, tree.susceptance_pu),
             *(tree.rating_pu, *(limits.correction or ()), *voltages, *self.impedances),
             *(voltage_limit for voltage_limit in self.voltage_limits if voltage_limit is not None),
+            np.array(sorted(self.connection_max.items())).ravel(),
         ]
         hasher = hashlib.sha256()
         for part in parts:

@@ -127,6 +127,8 @@ def pack_public(public: PublicDay) -> bytes:
         "flexible": list(public.flexible),
         "names": [shape.name for shape in public.shapes],
     }
+    if public_parameters.connection_max:
+        header["connection_max"] = sorted(public_parameters.connection_max.items())
     return msgspec.msgpack.encode([header, _pack_arrays(arrays)])
 
 
@@ -157,6 +159,7 @@ def unpack_public(data: bytes) -> PublicDay:
         **{name: arrays[key] for key, name in _PARAMETER_ARRAYS.items()},
         shadow_price_max=header["strength_max"],
         voltage_limits=(_voltage_limits(header, arrays, 0), _voltage_limits(header, arrays, 1)),
+        connection_max=dict(header.get("connection_max", ())),
     )
     shapes = tuple(_shape_of(arrays, bus, name) for bus, name in enumerate(header["names"]))
     return PublicDay(

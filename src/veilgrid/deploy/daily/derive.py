@@ -125,6 +125,7 @@ def derive_daily_inputs(
         [site for declared in group.sites.values() for site in declared],
         dict.fromkeys(absent, deployment.absent_reserve_kw),
         _power_max_kw(state, run.day, deployment),
+        [bus for member in state.members_on(run.day) for bus in member.join.buses],
     )
     key = msgspec.msgpack.encode((state.charter_on(run.day), arguments))
     if (parameters := _last_parameters.get(key)) is None:

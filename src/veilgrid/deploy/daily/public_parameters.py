@@ -109,6 +109,7 @@ def build_public_parameters(
     sites: Sequence[DeclaredSite],
     reserve_kw: Mapping[str, float] | None = None,
     power_max_kw: Mapping[str, float] | None = None,
+    member_buses: Collection[str] = (),
 ) -> PublicParametersFile:
     """Return the public parameters of a run; a bus without a declaration has no devices in them.
 
@@ -122,6 +123,8 @@ def build_public_parameters(
     One large range would weaken the penalties of all sites. No site can vary its net demand by more
     than twice its connection's power, so a range counts only that far. That power is the rating of
     the branch that feeds the bus, and at most its entry in ``power_max_kw``.
+
+    The sites at ``member_buses`` have their own keys, and the parties bound their bids.
     """
     rating_mw = {str(branch.child): branch.rating_mva for branch in typical.network.branches}
     proxy_generators = tuple(
@@ -157,8 +160,33 @@ def build_public_parameters(
     declared = {site.name: declared_shape(site, day.interval_count) for site in sites}
     shapes = tuple(declared.get(shape.name, shape) for shape in public.shapes)
     reference = public if base_parameters is None else base_parameters.public
-    public = replace(public, shapes=shapes, reference_cost_min=reference.reference_cost_min)
+    bounds = _connection_bounds(typical.network, member_buses, power_max_kw or {})
+    params = replace(public.public_parameters, connection_max=bounds)
+    public = replace(
+        public,
+        public_parameters=params,
+        shapes=shapes,
+        reference_cost_min=reference.reference_cost_min,
+    )
     return PublicParametersFile(inputs.name, network.base_mva, public)
+
+
+def _connection_bounds(
+    network: Network, buses: Collection[str], power_max_kw: Mapping[str, float]
+) -> dict[int, float]:
+    """Return the per-unit power of those connections that have one, by the index of their bus.
+
+    The rating of a line bounds the site at its end, unless the line also feeds other buses.
+    """
+    parents = {branch.parent for branch in network.branches}
+    rating_mw = {str(b.child): b.rating_mva for b in network.branches if b.child not in parents}
+    bounds = {}
+    for index, bus in enumerate(network.buses):
+        name = str(bus.name)
+        power_mw = min(rating_mw.get(name, math.inf), power_max_kw.get(name, math.inf) / 1e3)
+        if name in buses and math.isfinite(power_mw):
+            bounds[index] = power_mw / network.base_mva
+    return bounds
 
 
 def _apply_limit(network: Network, limit_mw: Floats) -> tuple[Network, Floats]:

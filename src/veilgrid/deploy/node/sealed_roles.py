@@ -11,7 +11,7 @@ sites' payments, and runs in the operator's process.
 import logging
 import time
 from collections.abc import Collection, Sequence
-from typing import Any
+from typing import Any, Final
 
 from veilgrid.coordination.public.float_bytes import decode_doubles, encode_doubles
 from veilgrid.coordination.public.serialise import pack_public, pack_site
@@ -38,7 +38,7 @@ from veilgrid.deploy.settings import Settings, parties_needed
 from veilgrid.ledger.day.client import LedgerMembership
 from veilgrid.ledger.day.messages import ClientRecord
 from veilgrid.ledger.day.replica import DayReplica
-from veilgrid.machine import Machine, NodeId
+from veilgrid.machine import Effect, Event, Machine, NodeId
 from veilgrid.sealed import assembly, messages
 from veilgrid.sealed.attestation import AdmissionGate, attestation_peers
 from veilgrid.sealed.group_rule import ANY_GROUP, GroupRule
@@ -66,7 +66,27 @@ from veilgrid.sealed.site.site import SiteGroup
 from veilgrid.secret import SystemRandomness
 from veilgrid.signature import derive_decryption_key, derive_encryption_key
 
+_PROGRESS_PERIOD_S: Final = 30.0
 _log = logging.getLogger("veilgrid.node")
+
+
+class _ProgressLog:
+    """Passes events to a machine, and logs twice a minute how far its planning has come."""
+
+    def __init__(self, machine: Machine, planner: TaskRunner | SiteGroup) -> None:
+        self._machine = machine
+        self._planner = planner
+        self._logged_s = time.monotonic()
+
+    def handle(self, event: Event) -> list[Effect]:
+        """Advance by one event."""
+        effects = list(self._machine.handle(event))
+        schedule = self._planner.schedule
+        if time.monotonic() - self._logged_s >= _PROGRESS_PERIOD_S and not schedule.status:
+            self._logged_s = time.monotonic()
+            count_max = schedule.settings.iteration_count_max
+            _log.info("planning: iteration %d of at most %d", schedule.task.iteration, count_max)
+        return effects
 
 
 def _day_config(settings: Settings, inputs: SealedInputs, excluded: Collection[str]) -> DayConfig:
@@ -140,12 +160,13 @@ def build_sealed_role(settings: Settings, excluded: Collection[str] = ()) -> Pro
             party = _build_party(settings, day_config, inputs, group_rule, records)
             absent = [bus for bus, node in day_config.groups.items() if node in excluded]
             party.absent_buses = frozenset(absent)
-            return party if ledger is None else ReportingParty(party, ledger)
+            return _ProgressLog(party if ledger is None else ReportingParty(party, ledger), party)
         site_records = [record for record in records if not isinstance(record, ClientRecord)]
         group = _build_sites(settings, day_config, inputs, group_rule, site_records)
         if ledger is None:
-            return group
-        return RecordingSites(settings.node, group, ledger, settings.signer(), records)
+            return _ProgressLog(group, group)
+        recording = RecordingSites(settings.node, group, ledger, settings.signer(), records)
+        return _ProgressLog(recording, group)
 
     def is_end(outcome: Any) -> bool:
         if isinstance(outcome, SiteOutcome):

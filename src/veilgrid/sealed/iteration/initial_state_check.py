@@ -71,7 +71,7 @@ class InitialStates:
         interval_count, slacks = params.interval_count, list[UInt64Array]()
         tolerance = self._mpc.constant([BOUND_TOLERANCE] * interval_count).data
         for bus in buses:
-            lowest, highest = self._demand_range(bus)
+            lowest, highest = demand_range(self._shapes[bus], self._bids[bus].data)
             price_term = power_to_fixed_point(params.buy * params.inverse_penalty_p[bus])
             demand = PRIME_FIELD.subtract(
                 self._states[bus].data[:interval_count], encode_words(price_term)
@@ -89,26 +89,26 @@ class InitialStates:
         ]
         return [bus for bus, is_valid in zip(buses, site_verdicts, strict=True) if not is_valid]
 
-    def _demand_range(self, bus: int) -> tuple[UInt64Array, UInt64Array]:
-        """Return the lowest and highest demand that a bid's bounds allow, (interval, word)."""
-        shape, data = self._shapes[bus], self._bids[bus].data
-        ends = np.cumsum(list(shape.bid_parts.values()))
-        part_ends = dict(zip(shape.bid_parts, ends, strict=True))
-        lower, upper = (
-            data[part_ends[name] - shape.variable_count : part_ends[name]]
-            for name in ("lower", "upper")
-        )
-        (rows, variables, signs), interval_count = shape.active_entries, shape.interval_count
-        extremes = []
-        for injecting, consuming in ((upper, lower), (lower, upper)):
-            total = np.ascontiguousarray(data[:interval_count])
-            for side, sign, operation in (
-                (injecting, 1.0, PRIME_FIELD.subtract),
-                (consuming, -1.0, PRIME_FIELD.add),
-            ):
-                chosen = signs == sign
-                total = operation(
-                    total, sums_by_index(side[variables[chosen]], rows[chosen], interval_count)
-                )
-            extremes.append(total)
-        return extremes[0], extremes[1]
+
+def demand_range(shape: ProblemShape, data: UInt64Array) -> tuple[UInt64Array, UInt64Array]:
+    """Return the lowest and highest demand that a bid's bounds allow, (interval, word)."""
+    ends = np.cumsum(list(shape.bid_parts.values()))
+    part_ends = dict(zip(shape.bid_parts, ends, strict=True))
+    lower, upper = (
+        data[part_ends[name] - shape.variable_count : part_ends[name]]
+        for name in ("lower", "upper")
+    )
+    (rows, variables, signs), interval_count = shape.active_entries, shape.interval_count
+    extremes = []
+    for injecting, consuming in ((upper, lower), (lower, upper)):
+        total = np.ascontiguousarray(data[:interval_count])
+        for side, sign, operation in (
+            (injecting, 1.0, PRIME_FIELD.subtract),
+            (consuming, -1.0, PRIME_FIELD.add),
+        ):
+            chosen = signs == sign
+            total = operation(
+                total, sums_by_index(side[variables[chosen]], rows[chosen], interval_count)
+            )
+        extremes.append(total)
+    return extremes[0], extremes[1]

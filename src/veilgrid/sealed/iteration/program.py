@@ -35,6 +35,10 @@ from veilgrid.mpc.inputs.private_output import mask_for_later, recover_masked
 from veilgrid.mpc.rounds import run_concurrently
 from veilgrid.sealed.iteration.active_set import AT_HIGH, AT_LOW, ActiveSet
 from veilgrid.sealed.iteration.active_set_check import ALL_CONSTRAINTS, CheckScope
+from veilgrid.sealed.iteration.connection_check import (
+    BEYOND_CONNECTION,
+    find_bids_beyond_connection,
+)
 from veilgrid.sealed.iteration.dual import StepResult
 from veilgrid.sealed.iteration.initial_state_check import InitialStates
 from veilgrid.sealed.iteration.inputs import (
@@ -179,7 +183,7 @@ def _arrange_by_bus(
 
 
 def bids_program(
-    mpc: Engine, mailbox: Mailbox, shapes: Sequence[ProblemShape]
+    mpc: Engine, params: PublicParameters, mailbox: Mailbox, shapes: Sequence[ProblemShape]
 ) -> MpcCoroutine[dict[str, Any]]:
     """Agree on which sites committed to a bid within range; nothing else is revealed."""
     inputs = yield from accept_inputs(mpc, mailbox, POWER_MAX)
@@ -188,6 +192,9 @@ def bids_program(
     )  # The settlement agent submits only to set up the one-time pads of its outputs.
     segments = {bus: shape.bid_bounds for bus, shape in enumerate(shapes)}
     inputs = yield from check_ranges(mpc, inputs, segments)
+    for bus in (yield from find_bids_beyond_connection(mpc, params, shapes, inputs.vectors)):
+        del inputs.vectors[bus]
+        inputs.rejection_reasons[bus] = BEYOND_CONNECTION
     yield from mpc.verify_and_agree()
     return {
         "bids": len(inputs.vectors),

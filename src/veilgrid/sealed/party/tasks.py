@@ -105,11 +105,12 @@ def program_of(
     """
     task = schedule.task
     mailbox = mailboxes[task.number]
+    params = schedule.public_parameters
     if task.kind == BIDS:
-        return lambda mpc: bids_program(mpc, mailbox, shapes)
+        return lambda mpc: bids_program(mpc, params, mailbox, shapes)
     if task.kind == NO_PLAN:
         return _no_plan_program
-    bids, params = mailboxes[schedule.bid_task], schedule.public_parameters
+    bids = mailboxes[schedule.bid_task]
     fixed_buses, absent = list(schedule.fallback_buses), frozenset(schedule.absent)
     pads = OneTimePads(bids, absent, session_of(task.number))
 

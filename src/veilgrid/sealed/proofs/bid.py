@@ -30,7 +30,9 @@ def fallback_of(site: Site) -> tuple[Floats, Floats]:
     return site.demand_p(site.uncontrolled), site.demand_q(site.uncontrolled)
 
 
-def bid_of(site: Site, unit: float, standalone_plan: Floats) -> Integers:
+def bid_of(
+    site: Site, unit: float, standalone_plan: Floats, connection_max: float = np.inf
+) -> Integers:
     """Return a site's bid as one vector of integers, ordered as ``ProblemShape.bid_parts``.
 
     Parameters
@@ -41,6 +43,9 @@ def bid_of(site: Site, unit: float, standalone_plan: Floats) -> Integers:
         The price unit of the public parameters.
     standalone_plan : (variable,), per-unit
         The site's stand-alone plan at the tariff, against which its gain is measured.
+    connection_max : per-unit
+        The power of its connection. Uncontrolled devices could exceed it only on paper, so the
+        fallback of a flexible site is clipped to it.
 
     Raises
     ------
@@ -53,7 +58,9 @@ def bid_of(site: Site, unit: float, standalone_plan: Floats) -> Integers:
         np.where(np.isfinite(part), part, 0.0)
         for part in (site.lower, site.upper, site.row_lower, site.row_upper)
     ]
-    powers = [site.load_p, site.load_q, *fallback_of(site)]
+    limit = connection_max if site.is_flexible else np.inf
+    fallback = [np.clip(demand, -limit, limit) for demand in fallback_of(site)]
+    powers = [site.load_p, site.load_q, *fallback]
     fallback_cost = np.array([site.cost(site.uncontrolled) / unit])
     curvatures = site.quadratic[np.flatnonzero(site.quadratic)] / unit
     coefficients = [entries, reactive.data, curvatures]

@@ -23,6 +23,10 @@ from veilgrid.coordination.public.sparsity import PRICE_MAX, ProblemShape
 from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Shares
 from veilgrid.mpc.field.fields import PRIME_FIELD, encode
 from veilgrid.mpc.inputs.range_proofs import not_negative
+from veilgrid.sealed.iteration.connection_check import (
+    BEYOND_CONNECTION,
+    find_demands_beyond_connection,
+)
 from veilgrid.sealed.iteration.dual import StepResult, to_fixed_point
 from veilgrid.sealed.iteration.inputs import accept_inputs, check_ranges, committed_bids_of
 from veilgrid.sealed.iteration.network_step import reveal_violation_amounts
@@ -76,7 +80,8 @@ def infeasibility_program(
     """Reveal whether the binding constraints are infeasible, and which sites' proofs fail.
 
     If they are infeasible, the violations that remain under the most relieving demands are opened
-    too, coarsely rounded.
+    too, coarsely rounded. But a site whose demand exceeds its connection even then is excluded
+    instead, and the others are planned again.
     """
     proof_inputs = yield from accept_inputs(mpc, proofs, PRICE_MAX)
     stored_step, params = suspicion.stored_step, suspicion.stored_step.public_parameters
@@ -112,6 +117,14 @@ def infeasibility_program(
     demand_p, demand_q = (
         order_by_bus(mpc, params, buses, part) for part in (kkt.demand_p, kkt.demand_q)
     )
+    count = params.interval_count
+    intervals = np.array(sorted({interval for _, interval in rows}), np.int64)
+    relieving = {
+        bus: np.concatenate([part.data[bus * count + intervals] for part in (demand_p, demand_q)])
+        for bus in proof_inputs.vectors
+    }
+    if beyond := (yield from find_demands_beyond_connection(mpc, params, relieving)):
+        return {"missing": [[bus, BEYOND_CONNECTION] for bus in beyond]}
     violations = yield from reveal_violation_amounts(mpc, params, demand_p, demand_q, rows)
     return {"unproved": [], "is_unmet": True, "unmet": violations}
 

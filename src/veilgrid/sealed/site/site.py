@@ -321,9 +321,14 @@ class SiteGroup:
 
     def _bid_now(self) -> list[Effect]:
         self._is_waiting_for_keys = False
-        unit = self.schedule.public_parameters.price_unit
+        params = self.schedule.public_parameters
         bids = {
-            bus: bid_of(site, unit, self._standalone_plans[bus])
+            bus: bid_of(
+                site,
+                params.price_unit,
+                self._standalone_plans[bus],
+                params.connection_max.get(bus, np.inf),
+            )
             for bus, site in self._sites.items()
         }
         submissions = self._submit(bids, BID_LABEL)
@@ -625,8 +630,7 @@ class SiteGroup:
 
     def _outcome(self) -> SiteOutcome:
         local = self._local_sites
-        is_group_too_small = bool(self.schedule.group_rule.problem(self.schedule.excluded))
-        if self.schedule.status == ITERATION_LIMIT or is_group_too_small:  # [sealed 4.11]
+        if self.schedule.status == ITERATION_LIMIT or not self.schedule.can_plan:  # [sealed 4.11]
             return SiteOutcome({}, {}, {}, {}, {}, self.schedule.outcome())
         return SiteOutcome(
             setpoints=_bytes_by_bus(local.buses, local.setpoints),

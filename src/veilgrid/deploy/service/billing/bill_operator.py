@@ -32,7 +32,7 @@ from veilgrid.deploy.service.billing.bills import (
 )
 from veilgrid.deploy.service.billing.periods import Period, make_bill_job
 from veilgrid.deploy.service.billing.slots import SlotState, is_group_large_enough
-from veilgrid.deploy.service.billing.supplied import Supply, supplied_series
+from veilgrid.deploy.service.billing.supplied import Supply, supplied_series, unconfirmed_feed_in
 from veilgrid.deploy.service.billing.supply_monitor import SupplyMonitor
 from veilgrid.deploy.service.process import Context
 from veilgrid.deploy.settings import parties_needed
@@ -159,6 +159,7 @@ class OperatorBilling(BillingClient):
             self._substation.refresh()
             reconciliation = self._substation.reconcile(bill, diagnostics)
             remarks = (*collected.note.warnings, *diagnostics.warnings, *bill.remarks)
+            remarks += tuple(unconfirmed_feed_in(bill, collected.bill.supplied))
             remarks += tuple(substation_warnings(reconciliation))
             bill = dataclasses.replace(bill, reconciliation=reconciliation, remarks=remarks)
             self.archive.add(bill, collected.supplied_meters(), is_whole=True)

@@ -7,7 +7,8 @@ in each slot, and nobody can check that a file is the grid operator's. Four rule
    filled the gaps of a file, its totals would reveal them.
 2. The operator supplies the readings of a member that has its own process only if it supplies those
    of all such members, so that the run has no secret input. The parties enforce that, unless the
-   charter sets ``partial_meter_files``.
+   charter sets ``partial_meter_files``. Once the files cover most of these members, they are the
+   only source, and the operator estimates what they lack.
 3. Each statement comes with the supplied readings from which it was computed.
 4. A meter's readings go to one account at a time, and only to one that the operator can vouch for.
 """
@@ -23,6 +24,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from veilgrid.billing.readings import fill_gaps
+from veilgrid.billing.statements import Bill
 from veilgrid.billing.terms import BillingTerms, Connection
 from veilgrid.billing.totals import MICRO, MeterSeries
 from veilgrid.deploy.deployment_file import METER_FILES_FOLDER
@@ -36,6 +38,8 @@ from veilgrid.tables.reader import Diagnostics, format_names
 
 _COVERAGE_MIN: Final = 0.9
 """The files replace a member's own readings once they cover this fraction of its membership."""
+_FEED_IN_MIN: Final = MICRO // 10
+"""Less than 0.1 kWh in a period is not reported."""
 
 
 @dataclass(frozen=True)
@@ -94,12 +98,14 @@ def plan_supply(
     own_readings = _assign(
         job, {c: read.get(names[c]) for c in connections}, strangers, diagnostics
     )
+    # The estimate of a whole meter is made again each time, and does not count as coverage.
+    measured = {name: meter for name, meter in billed.items() if not _is_wholly_estimated(meter)}
     meters: dict[str, dict[str, SuppliedMeter]] = {}
     unbilled: dict[str, NDArray[np.bool_]] = {}
     coverage: dict[str, float] = {}
     for connection, is_billed in zip(connections, terms.connection_mask(), strict=True):
         member, name = terms.members[connection.member].name, names[connection]
-        meter = _merge(billed.get(connection.name), own_readings.get(connection), is_billed)
+        meter = _merge(measured.get(connection.name), own_readings.get(connection), is_billed)
         is_known = ~_gaps(meter)[is_billed]
         coverage[member] = min(coverage.get(member, 1.0), float(is_known.mean()))
         if is_known.any():
@@ -112,25 +118,103 @@ def plan_supply(
     if outside := [name for name, is_unbilled in unbilled.items() if is_unbilled.any()]:
         problem = f"the readings of {format_names(outside)} outside the membership are not billed"
         diagnostics.add_warning(METER_FILES_FOLDER, problem)
-    short = [member for member in meters if coverage[member] < _COVERAGE_MIN]
-    spare = tuple(member for member in short if is_run_by_operator(job.accounts[member].node))
-    chosen = [member for member in meters if member in spare or member not in short]
+    spare = tuple(m for m in meters if coverage[m] < _COVERAGE_MIN and _is_hosted(job, m))
+    covered = [member for member in meters if coverage[member] >= _COVERAGE_MIN]
+    if exposed_members(job, covered) and _cover_most(job, covered):
+        meters |= _estimate_missing(job, meters, covered, diagnostics)
+        chosen = list(meters)
+    else:
+        chosen = _choose_members(job, meters, [*covered, *spare], diagnostics)
+    used = {name: meter for member in chosen for name, meter in meters[member].items()}
+    return Supply(tuple(chosen), used, spare, used != billed, tuple(diagnostics.warnings))
+
+
+def _is_hosted(job: BillJob, member: str) -> bool:
+    return is_run_by_operator(job.accounts[member].node)
+
+
+def _cover_most(job: BillJob, covered: Collection[str]) -> bool:
+    """Return whether the files cover most members with their own process.
+
+    One member's missing meter must not let all the others report for themselves again.
+    """
+    own = [member for member in job.accounts if not _is_hosted(job, member)]
+    return 2 * sum(m in covered for m in own) > len(own)
+
+
+def _choose_members(
+    job: BillJob, found: Collection[str], usable: Collection[str], diagnostics: Diagnostics
+) -> list[str]:
+    """Return the members whose readings are supplied while the others report for themselves."""
+    chosen = [member for member in found if member in usable]
     _warn_of_unused(
-        [member for member in meters if member not in chosen],
+        [member for member in found if member not in usable],
         f"they cover less than {100 * _COVERAGE_MIN:g} % of the period",
         "the next correction uses them if the rest has arrived",
         diagnostics,
     )
-    if exposed := exposed_members(job, chosen):
-        _warn_of_unused(
-            [member for member in chosen if not is_run_by_operator(job.accounts[member].node)],
-            f"the files lack {format_names(exposed)}, whose readings could be probed through them",
-            "add the missing readings, or set partial_meter_files = true in the charter",
-            diagnostics,
+    if not (exposed := exposed_members(job, chosen)):
+        return chosen
+    _warn_of_unused(
+        [member for member in chosen if not _is_hosted(job, member)],
+        f"the files lack {format_names(exposed)}, whose readings could be probed through them",
+        "add the missing readings, or set partial_meter_files = true in the charter",
+        diagnostics,
+    )
+    return [member for member in chosen if _is_hosted(job, member)]
+
+
+def _estimate_missing(
+    job: BillJob,
+    meters: Mapping[str, Mapping[str, SuppliedMeter]],
+    covered: Collection[str],
+    diagnostics: Diagnostics,
+) -> dict[str, dict[str, SuppliedMeter]]:
+    """Return estimates for the members with their own process of which the files have nothing.
+
+    A consumer draws the others' mean power, and a plant feeds in nothing. The power is constant,
+    because the member receives its estimate, and must not learn the others' course of the day.
+    """
+    terms = job.terms
+    imports = [energies_kwh(meter)[0] for member in covered for meter in meters[member].values()]
+    mean_import = round(float(np.nanmean(imports)) * MICRO)
+    lacking = [m for m in job.accounts if m not in covered and not _is_hosted(job, m)]
+    estimates: dict[str, dict[str, SuppliedMeter]] = {}
+    for connection, is_billed in zip(terms.connections(), terms.connection_mask(), strict=True):
+        member = terms.members[connection.member].name
+        if member in lacking and member not in meters:
+            energy = 0 if connection.name in terms.producers else mean_import
+            estimates.setdefault(member, {})[connection.name] = SuppliedMeter(
+                drawn=tuple(energy if is_member else None for is_member in is_billed),
+                fed_in=tuple(0 if is_member else None for is_member in is_billed),
+                substitutes=tuple(np.flatnonzero(is_billed).tolist()),
+            )
+    if lacking:
+        problem = (
+            f"the files cover less than {100 * _COVERAGE_MIN:g} % of the period for "
+            f"{format_names(lacking)}; the rest is estimated, and their own readings are not used"
         )
-        chosen = [member for member in chosen if is_run_by_operator(job.accounts[member].node)]
-    used = {name: meter for member in chosen for name, meter in meters[member].items()}
-    return Supply(tuple(chosen), used, spare, used != billed, tuple(diagnostics.warnings))
+        advice = "add the missing readings, or set partial_meter_files = true in the charter"
+        diagnostics.warnings.append(UnusedReadings(METER_FILES_FOLDER, problem, advice))
+    return estimates
+
+
+def _is_wholly_estimated(meter: SuppliedMeter) -> bool:
+    return bool(_estimates(meter).all())
+
+
+def unconfirmed_feed_in(bill: Bill, supplied: Collection[str]) -> list[Finding]:
+    """Return a warning that names all feed-in which rests on nothing but its member's own word."""
+    claims = [
+        f"{statement.member} ({statement.totals.fed_in / MICRO:,.1f} kWh)"
+        for statement in sorted(bill.statements, key=lambda own: -own.totals.fed_in)
+        if statement.member not in supplied and statement.totals.fed_in >= _FEED_IN_MIN
+    ]
+    if not claims:
+        return []
+    problem = f"no meter file confirms the feed-in that {', '.join(claims)} reported"
+    advice = f"check it before you pay, or put the grid operator's files into {METER_FILES_FOLDER}"
+    return [Finding("members' own readings", problem, advice)]
 
 
 def _assign(
