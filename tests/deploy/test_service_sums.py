@@ -245,24 +245,24 @@ def test_a_party_that_spoils_the_opening_does_not_lose_the_day_ahead_sums() -> N
     assert [inputs.sums for inputs in services.inputs.values()] == [[TOTAL_KW]] * 5
 
 
-@pytest.mark.parametrize("corrupt", [1, 4])
-def test_a_corrupt_party_spoils_three_live_signals_of_four(corrupt: int) -> None:
-    """It stalls once the others have locked the slot, and sends everybody a false position."""
-    services, party, locked = live_services(), f"party-{corrupt}", set()
+@pytest.mark.parametrize(
+    ("corrupt", "moment"), [(1, "after the lock"), (4, "after the lock"), (2, "after the keys")]
+)
+def test_a_corrupt_party_spoils_at_most_three_live_signals_in_all(corrupt: int, moment) -> None:
+    """It stalls every attempt that it is in, and sends everybody a false position."""
+    services, party = live_services(), f"party-{corrupt}"
     rule = LiveSignal(NAMES, SignalRules(noise=0.0, interval_s=3600, period_s=8))
     limits = exchange_limits_at(services.settings[party], services.now_s)
-    arrived = []
 
     def stall(sender, send):
         if sender != party or not isinstance(message := send.message, AttemptMessage):
             return send
         slot = services.machines[party].services["sums"].sums._slots[message.slot]
-        if slot._is_locked:
-            locked.add(message.slot.index)
-        return None if slot._is_locked else send
+        has_keys = slot._attempts.has_keys(message.attempt) and message.message.round > 0
+        return None if (slot._is_locked if moment == "after the lock" else has_keys) else send
 
-    services.tamper = stall
-    for level_kw in range(-4, 4):
+    services.tamper, is_lost = stall, []
+    for level_kw in range(-5, 5):
         index = int(services.now_s // 8) + 1
         offers = {name: offer_mw(level_kw + k) for k, name in enumerate(NAMES)}
         for name, inputs in services.inputs.items():
@@ -272,11 +272,20 @@ def test_a_corrupt_party_spoils_three_live_signals_of_four(corrupt: int) -> None
             services.send(party, Send(node, SlotResult(Slot("live", index), 5, 3, (0.0,))))
         services.run(7)
         position = pytest.approx(rule.step(offers, *limits), abs=1 / SIGNAL_RESOLUTION)
-        is_on_standby = index % 4 + 1 == corrupt
-        expected = [position] if is_on_standby else []
-        assert [inputs.signals for inputs in services.inputs.values()] == [expected] * 5
-        arrived += services.inputs["anna"].signals
-    assert (len(arrived), len(locked)) == (2, 6)
+        signals = [inputs.signals for inputs in services.inputs.values()]
+        assert signals in ([[position]] * 5, [[]] * 5)
+        is_lost.append(not signals[0])
+    assert (sum(is_lost[:4]), sum(is_lost[4:])) == (3, 0)
+
+
+def test_the_only_three_parties_that_run_are_tried_again_after_a_failure() -> None:
+    services = live_services()
+    silence(services, "party-4")
+    for party in services.parties[:3]:
+        services.machines[party].services["sums"].sums._group.suspects.add((1, 2, 3))
+    services.run(19)
+    assert len(services.inputs["anna"].signals) == 2
+    assert not services.machines["party-1"].services["sums"].sums._group.suspects
 
 
 def test_envelopes_need_every_site_but_only_three_parties(tmp_path) -> None:

@@ -89,6 +89,11 @@ class Attempts:
         The computation, given the engine and the numbers of the attempt's parties.
     on_finished
         Receives the program's result.
+
+    Attributes
+    ----------
+    finished
+        The attempts that have given this party a result.
     """
 
     def __init__(
@@ -105,6 +110,7 @@ class Attempts:
         self._program, self._on_finished = program, on_finished
         self._session = context.schedule.session(slot)
         self._parties: dict[int, Party] = {}
+        self.finished: set[int] = set()
 
     def members(self, attempt: int) -> tuple[int, ...]:
         """Return the numbers of the parties that take part in an attempt."""
@@ -117,6 +123,10 @@ class Attempts:
         """Return the unfinished attempts in which all parties have been heard from."""
         states = ((attempt, party.state) for attempt, party in self._parties.items())
         return [attempt for attempt, state in states if state.round > 0 and not state.is_over]
+
+    def has_keys(self, attempt: int) -> bool:
+        """Return whether all parties of an attempt have been heard from, however it has ended."""
+        return attempt in self._parties and self._parties[attempt].state.round > 0
 
     def caller_count(self, attempt: int) -> int:
         """Return how many other parties wait for this one to begin an attempt."""
@@ -140,6 +150,7 @@ class Attempts:
                     label = msgspec.json.encode((self._slot, attempt, name)).decode()
                     effects.append(SetTimer(TIMER_PREFIX + label, delay_ns))
                 case Decide(Finished() as outcome):
+                    self.finished.add(attempt)
                     effects += self._on_finished(outcome.result)
         return effects
 

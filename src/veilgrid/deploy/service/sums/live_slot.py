@@ -24,6 +24,8 @@ from veilgrid.mpc.inputs.client import CheckedSubmission
 _INTAKE_MAX_S: Final = 5.0
 _WINDOW_MAX_S: Final = 3.0
 _TIMEOUT_S: Final = 5.0
+_START_SHARE_MAX: Final = 0.5
+"""After this share of its window, the others might give up before an attempt reaches them."""
 
 
 @dataclass
@@ -36,11 +38,15 @@ class GroupState:
         The members' weights after the slot with this index.
     held
         Each member's last offer in a slot that is over.
+    suspects
+        The sets of parties whose last attempt began, but gave this party no result in time. Only
+        this party knows them, and it forgets them in a restart.
     """
 
     weights: dict[str, int] = field(default_factory=dict)
     index: int = 0
     held: dict[str, CheckedSubmission] = field(default_factory=dict)
+    suspects: set[tuple[int, ...]] = field(default_factory=set)
 
 
 class _HeldOffers(Mailbox):
@@ -56,6 +62,12 @@ class LiveSlot:
     """Collects offers, and then tries each set of parties in turn until one of them locks the slot.
 
     A slot that fails after that is not repeated, because two samples of noise say more than one.
+    Instead, a corrupt party is left out of later slots [security 2.4]. If there is a standby, each
+    set of parties has two turns:
+
+    1. In the first pass, this party skips its `GroupState.suspects`. An attempt has to begin within
+       its own window, so that a late message cannot disturb the attempt of an honest set.
+    2. In the second pass, any set may compute, and a result clears it of suspicion.
     """
 
     def __init__(
@@ -75,9 +87,10 @@ class LiveSlot:
         self._window_s = min(period_s / 8, _WINDOW_MAX_S)
         self.end_s = (slot.index + 2) * period_s
         has_standby = len(schedule.parties) > schedule.computing_count
-        self._numbers = range(
-            slot.index, slot.index + (len(schedule.parties) if has_standby else 1)
-        )
+        set_count = len(schedule.parties) if has_standby else 0
+        self._first_pass = range(slot.index, slot.index + set_count)
+        self._numbers = range(slot.index, slot.index + max(2 * set_count, 1))
+        self._is_reviewed = False
         self._offers = context.mailbox(slot, terms.clients)
         self._attempts, self._is_early = self._new_attempts(), context.clock() < self._start_s
         self._last_held: tuple[object, int] = None, 0
@@ -94,8 +107,15 @@ class LiveSlot:
     def on_event(self, attempt: int, event: Event) -> list[Effect]:
         """Pass a message or a timer to an attempt."""
         self._update_terms()
-        is_open = attempt in self._numbers and not self._is_over
-        return self._attempts.handle(attempt, event) if is_open else []
+        if attempt not in self._numbers or self._is_over:
+            return []
+        is_late = self._windows_passed(self._context.clock()) >= self._numbers.index(attempt) + 1
+        if attempt in self._first_pass and is_late and not self._attempts.has_keys(attempt):
+            return []
+        effects = self._attempts.handle(attempt, event)
+        if attempt in self._attempts.finished and attempt not in self._first_pass:
+            self._group.suspects.discard(self._attempts.members(attempt))
+        return effects
 
     def on_report(self, sender: NodeId, confirmed: SlotResult | None) -> None:  # noqa: ARG002
         """End the attempts of a party on standby once the others have a result."""
@@ -117,10 +137,30 @@ class LiveSlot:
             return []
         if self._earlier_weights is None:
             self._advance_weights()
-        window = int((now_s - self._first_attempt_s) / self._window_s)
+        if now_s >= self._start_s + self._context.schedule.period_s:
+            self._review_first_pass()
         if self._is_locked or self._is_over or self._attempts.running():
             return []
-        return self._attempts.start(self._numbers[min(window, len(self._numbers) - 1)])
+        window, elapsed = divmod(self._windows_passed(now_s), 1.0)
+        attempt = self._numbers[min(int(window), len(self._numbers) - 1)]
+        if attempt in self._first_pass:
+            is_suspect = self._attempts.members(attempt) in self._group.suspects
+            if is_suspect or elapsed > _START_SHARE_MAX:
+                return []
+        return self._attempts.start(attempt)
+
+    def _windows_passed(self, now_s: float) -> float:
+        return (now_s - self._first_attempt_s) / self._window_s
+
+    def _review_first_pass(self) -> None:
+        """Suspect the sets that have begun, but not finished by the end of the slot's period."""
+        if self._is_reviewed:
+            return
+        self._is_reviewed = True
+        attempts = self._attempts
+        for attempt in self._first_pass:
+            if attempts.has_keys(attempt) and attempt not in attempts.finished:
+                self._group.suspects.add(attempts.members(attempt))
 
     def hold_offers(self) -> None:
         """Keep this slot's offers for the members that are silent in later ones."""
