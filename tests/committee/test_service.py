@@ -168,6 +168,22 @@ def test_a_party_that_dies_and_comes_back_does_not_stop_the_rounds(
     assert ["".join(name[1] for name in result["parties"]) for result in figures] == expected
 
 
+def test_a_supermajority_committee_continues_with_one_redundant_share() -> None:
+    """Six of seven parties keep degree 4, and the result says that they detect less."""
+    agreed = agreed_on("sum", 4, 7, 4)
+    played = Played(agreed, [readings(1, 4)])
+    makes = parties_of(agreed)
+    everyone: dict[NodeId, Machine] = {name: make(()) for name, make in makes.items()}
+    everyone[NodeId("p3")] = Mortal(makes[NodeId("p3")], played, {0, 1})
+    memory = InMemoryRunner({**everyone, COORDINATOR: played})
+    memory.run(lambda: played.at < 1)
+    outcomes = memory.outcomes[COORDINATOR]
+    (line,) = [outcome.line for outcome in outcomes if isinstance(outcome, PublishedResult)]
+    result = json.loads(line)["figure"]
+    assert result["value"] == pytest.approx(sum(readings(1, 4).values()))
+    assert (len(result["parties"]), result["degree"], result["cheaters_detected"]) == (6, 4, 1)
+
+
 @pytest.mark.parametrize("function", ["mean", "median"])
 def test_a_days_results_share_one_privacy_budget(function: str) -> None:
     """The noise is calibrated for two rounds and two repeats per day, and no more are run."""

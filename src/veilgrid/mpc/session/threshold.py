@@ -21,8 +21,9 @@ def cheaters_detected(n: int, degree: int) -> int:
 
 def describe_integrity(detected: int) -> str:
     """State the limit of a committee without an honest majority."""
+    parties = "one party" if detected == 1 else f"up to {detected} parties"
     return (
-        f"wrong shares of up to {detected} parties are detected; {detected + 1} parties together "
+        f"wrong shares of {parties} are detected; {detected + 1} parties together "
         "can shift the result unnoticed"
     )
 
