@@ -117,15 +117,19 @@ class BlockBuilder:
     def add_rows(
         self,
         name: str,
-        terms: Mapping[str, sparse.spmatrix],
+        terms: Mapping[str, sparse.spmatrix | Floats],
         lower_mw: float | Floats,
         upper_mw: float | Floats,
     ) -> None:
-        """Add rows ``lower <= sum of matrix @ group <= upper``."""
-        length = next(iter(terms.values())).shape[0]
+        """Add rows ``lower <= sum of matrix @ group <= upper``. A matrix is (row, interval)."""
+        matrices = {
+            group: term if sparse.issparse(term) else sparse.coo_matrix(np.atleast_2d(term))
+            for group, term in terms.items()
+        }
+        length = next(iter(matrices.values())).shape[0]
         ones = np.ones(length)
         low = ones * (np.asarray(lower_mw) / self.base_mva)
-        self.rows.append((name, terms, low, ones * (np.asarray(upper_mw) / self.base_mva)))
+        self.rows.append((name, matrices, low, ones * (np.asarray(upper_mw) / self.base_mva)))
 
     def add_capability_curve(
         self, active: dict[str, float], rating_mva: float, connected: float | Floats = 1.0

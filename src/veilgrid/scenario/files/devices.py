@@ -10,7 +10,7 @@ from typing import Any
 
 import numpy as np
 
-from veilgrid.errors import Finding, MissingValue
+from veilgrid.errors import Finding, InputError, MissingValue
 from veilgrid.grid.devices import DEVICE_KINDS, Battery, Device, ElectricVehicleCharger, HeatPump
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId
@@ -358,6 +358,11 @@ def format_cops(scenario: ScenarioData) -> dict[str, str]:
 def format_devices(scenario: ScenarioData) -> str:
     """Return the text of ``devices.csv``."""
     devices = scenario.devices
+    custom = [device.name for device in devices if device.kind not in DEVICE_KINDS]
+    if custom:
+        problem = "is a custom device, which a table cannot describe"
+        advice = "save the scenario without it, and add it in Python after reading"
+        raise InputError([Finding(f"device {name}", problem, advice) for name in custom])
     extra_columns = [
         column
         for column in (*EXTRA_DEVICE_COLUMNS, *RULE_COLUMNS)
