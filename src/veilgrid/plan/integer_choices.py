@@ -129,6 +129,17 @@ def coordinate_with_decisions(
     return replace(outcome, setpoints=[cancel_simultaneous_flow(site, x) for site, x in pairs])
 
 
+def hold_excluded_sites(day: Day, outcome: CoordinationResult) -> Day:
+    """Return the day that a run has solved, in which its excluded sites have no flexibility."""
+    if not outcome.excluded:
+        return day
+    sites = list(day.sites)
+    for bus in outcome.excluded:
+        forecast = outcome.setpoints[bus]
+        sites[bus] = replace(sites[bus], lower=forecast, upper=forecast)
+    return replace(day, sites=tuple(sites))
+
+
 def with_local_decisions(day: Day) -> Day:
     """Return the day after each site has made its integer decisions independently."""
     return replace(day, sites=tuple(fix_standalone_decisions(day, site) for site in day.sites))
@@ -164,6 +175,7 @@ def _alternate_runs_and_decisions(
     outcome = solve(day, warm_start)
     if not _is_usable(outcome):
         return outcome
+    day = hold_excluded_sites(day, outcome)
     best = _decide_all(day, limits, outcome.setpoints, is_central=is_central)
     if best is None:
         return outcome
@@ -180,6 +192,7 @@ def _alternate_runs_and_decisions(
         result = result.with_traffic_of(outcome)
         if not _is_usable(outcome):
             break
+        day = hold_excluded_sites(day, outcome)
         candidate = _decide_all(day, limits, outcome.setpoints, is_central=is_central)
         candidate = candidate or _Candidate.of(day, limits, outcome.setpoints)
         if candidate.rank >= best.rank:
@@ -189,6 +202,7 @@ def _alternate_runs_and_decisions(
             outcome,
             setpoints=candidate.setpoints,
             history=history,
+            excluded=tuple(sorted({*result.excluded, *outcome.excluded})),
             message_count=result.message_count,
             byte_count=result.byte_count,
         )
@@ -251,11 +265,11 @@ def _decide_group(
         replace(day, sites=tuple(sites)), limits, stack_site_problems(sites), [], (group, demands)
     )
     solution = program.solve_mixed_integer()
-    if not len(solution.x):
+    if not len(solution.x) and any(violates_decisions(day.sites[i], plan[i]) for i in group):
         # The other sites leave no capacity; they adapt when the day is coordinated again.
         solution = replace(program, constraints=[]).solve_mixed_integer(enforce_limits=False)
     if not len(solution.x):
-        return
+        return  # A plan that meets a limit only within the tolerance keeps its set-points.
     for i, site, x in zip(group, sites, split_setpoints(sites, solution.x), strict=True):
         plan[i] = np.clip(x, site.lower, site.upper)
         demands[:, i] = site.demand_p(plan[i]), site.demand_q(plan[i])

@@ -18,7 +18,7 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.loss_margins import with_full_ratings
 from veilgrid.plan.day_plan import DayPlan
-from veilgrid.plan.integer_choices import DecisionStage, with_local_decisions
+from veilgrid.plan.integer_choices import DecisionStage, hold_excluded_sites, with_local_decisions
 from veilgrid.plan.replanning import Attempt, plan_until_ac_feasible
 from veilgrid.plan.schemes import Scheme, Solver, get_scheme
 from veilgrid.plan.settlement import (
@@ -171,7 +171,7 @@ def _certify_and_settle(scheme: Scheme, plan: DayPlan, rule: SettlementRule) -> 
         settlement = settle_alone(day, outcome.setpoints)
         return replace(plan, certificate=certificate, settlement=settlement)
     certificate, duals = certify(
-        _without_excluded(day, outcome),
+        hold_excluded_sites(day, outcome),
         plan.limits,
         outcome.setpoints,
         outcome.price_p,
@@ -186,17 +186,6 @@ def _certify_and_settle(scheme: Scheme, plan: DayPlan, rule: SettlementRule) -> 
         settlement = with_line_payments(day, settlement)
     outcome = replace(outcome, price_p=duals.price_p, price_q=duals.price_q)
     return replace(plan, outcome=outcome, certificate=certificate, settlement=settlement)
-
-
-def _without_excluded(day: Day, outcome: CoordinationResult) -> Day:
-    """Return the day that was solved, in which excluded sites have no flexibility."""
-    if not outcome.excluded:
-        return day
-    sites = list(day.sites)
-    for bus in outcome.excluded:
-        forecast = outcome.setpoints[bus]
-        sites[bus] = replace(sites[bus], lower=forecast, upper=forecast)
-    return replace(day, sites=tuple(sites))
 
 
 def _record_settlement(plan: DayPlan) -> DayPlan:
