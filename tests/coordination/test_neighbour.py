@@ -9,17 +9,25 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from scipy import optimize
 
+from tests.support.neighbour_iterations import tightened
+from tests.support.random_feeders import random_feeder
+from tests.support.short_day import six_bus_hours
+from tests.support.small_feeder import small_scenario
 from tests.support.strategies import scenarios
 from tests.support.sweep_size import sweep_size
 from veilgrid.coordination.baselines import plan_central
-from veilgrid.coordination.neighbour.local_problem import minimise_over_polygon, polygon_normals
-from veilgrid.coordination.neighbour.scheme import NeighbourSettings, plan_neighbour
-from veilgrid.coordination.outcome import Progress, RunStatus
+from veilgrid.coordination.deterministic_float import POLYGON_NORMALS
+from veilgrid.coordination.neighbour.in_memory import plan_between_neighbours
+from veilgrid.coordination.neighbour.line_limits import clip_to_limits, overload
+from veilgrid.coordination.neighbour.site_data import Line
+from veilgrid.coordination.neighbour.stopping import NeighbourSettings
+from veilgrid.coordination.outcome import Interrupted, Progress, RunStatus
 from veilgrid.coordination.public.float_bytes import decode_checked_doubles
 from veilgrid.errors import InputError
-from veilgrid.grid.devices import Battery
+from veilgrid.grid.devices import Battery, Generator
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import BusId
+from veilgrid.plan.pipeline import plan_day
 from veilgrid.scenario.scenario import Scenario
 
 YINGKOU = Path(__file__).parents[3] / "shared" / "scenarios"
@@ -48,24 +56,11 @@ def sunny(scenario: Scenario, factor: float) -> Scenario:
     return replace(scenario, devices=devices)
 
 
-def tightened(scenario: Scenario, impedance: float, low: float, high: float) -> Scenario:
-    branches = tuple(
-        replace(
-            branch,
-            resistance_pu=branch.resistance_pu * impedance,
-            reactance_pu=branch.reactance_pu * impedance,
-        )
-        for branch in scenario.network.branches
-    )
-    network = replace(scenario.network, branches=branches, voltage_min_pu=low, voltage_max_pu=high)
-    return replace(scenario, network=network)
-
-
-def gap(scenario: Scenario, **options: float) -> tuple[float, int]:
+def gap(scenario: Scenario, **options: object) -> tuple[float, int]:
     """Return the relative optimality gap and the iteration count, after checking the limits."""
     day, limits = scenario.day(), Limits.of(scenario.network)
     best = plan_central(day, limits)
-    outcome = plan_neighbour(day, limits, NeighbourSettings(**options))
+    outcome = plan_between_neighbours(day, limits, NeighbourSettings(**options))
     assert outcome.status is RunStatus.CONVERGED
     assert limits.excess(day.flows(outcome.setpoints)).max() <= 1e-6
     optimum = day.cost(best.setpoints)
@@ -77,9 +72,9 @@ def gap(scenario: Scenario, **options: float) -> tuple[float, int]:
 def test_published_days_are_planned_at_the_optimum(day: str) -> None:
     scenario = yingkou(day)
     model, limits = scenario.day(), Limits.of(scenario.network)
-    outcome = plan_neighbour(model, limits)
+    outcome = plan_between_neighbours(model, limits)
     assert outcome.status is RunStatus.CONVERGED
-    assert outcome.iteration_count <= 250
+    assert outcome.iteration_count <= 30
     assert outcome.history[-1].primal <= 1e-3
     assert model.cost(outcome.setpoints) == pytest.approx(OPTIMA[day], rel=2e-6)
     np.testing.assert_allclose(outcome.price_p, np.tile(model.buy, (60, 1)), atol=0.05)
@@ -144,7 +139,7 @@ def test_convergence_does_not_depend_on_units(factor: float, base: float) -> Non
         buy=plain.buy * factor,
         sell=plain.sell * factor,
     )
-    first, second = (plan_neighbour(s.day(), Limits.of(s.network)) for s in (plain, other))
+    first, second = (plan_between_neighbours(s.day(), Limits.of(s.network)) for s in (plain, other))
     assert first.status is second.status is RunStatus.CONVERGED
     assert abs(first.iteration_count - second.iteration_count) <= 5
     assert second.history[-1].cost == pytest.approx(factor * first.history[-1].cost, rel=1e-4)
@@ -164,7 +159,9 @@ def test_order_of_buses_does_not_matter() -> None:
         load_p_mw=scenario.load_p_mw[order],
         load_q_mvar=scenario.load_q_mvar[order],
     )
-    first, second = (plan_neighbour(s.day(), Limits.of(s.network)) for s in (scenario, shuffled))
+    first, second = (
+        plan_between_neighbours(s.day(), Limits.of(s.network)) for s in (scenario, shuffled)
+    )
     assert first.status is second.status is RunStatus.CONVERGED
     assert second.history[-1].cost == pytest.approx(first.history[-1].cost, rel=1e-4)
 
@@ -173,7 +170,7 @@ def test_prices_are_those_of_the_optimum() -> None:
     """Payments between neighbours are computed from these prices."""
     scenario = tightened(yingkou("09"), 3.0, 0.94, 1.05)
     day, limits = scenario.day(), Limits.of(scenario.network)
-    outcome = plan_neighbour(day, limits, NeighbourSettings(gap_max=1e-7))
+    outcome = plan_between_neighbours(day, limits, NeighbourSettings(gap_max=1e-7))
     best = plan_central(day, limits)
     np.testing.assert_allclose(outcome.price_p, best.price_p, atol=0.01 * float(day.buy.max()))
     np.testing.assert_allclose(outcome.price_q, best.price_q, atol=0.01 * float(day.buy.max()))
@@ -182,8 +179,8 @@ def test_prices_are_those_of_the_optimum() -> None:
 def test_a_warm_start_does_no_harm() -> None:
     scenario = tightened(yingkou("09"), 3.0, 0.94, 1.05)
     day, limits = scenario.day(), Limits.of(scenario.network)
-    first = plan_neighbour(day, limits)
-    second = plan_neighbour(day, limits, start=first.warm)
+    first = plan_between_neighbours(day, limits)
+    second = plan_between_neighbours(day, limits, start=first.warm)
     assert second.status is RunStatus.CONVERGED
     assert second.iteration_count <= first.iteration_count + 5
 
@@ -199,8 +196,8 @@ def test_a_converged_plan_is_optimal(scenario: Scenario) -> None:
     best = plan_central(day, limits)
     if best.status is not RunStatus.CONVERGED:
         return
-    settings = NeighbourSettings(deviation_max=1e-4, iteration_count_max=300)
-    outcome = plan_neighbour(day, limits, settings)
+    settings = NeighbourSettings(iteration_count_max=300)
+    outcome = plan_between_neighbours(day, limits, settings)
     if outcome.status is RunStatus.ITERATION_LIMIT:
         assert outcome.iteration_count == 300
         return
@@ -229,14 +226,14 @@ def test_a_load_behind_too_small_a_branch_is_infeasible() -> None:
         load_p_mw=load,
     )
     limits = Limits.of(scenario.network)
-    outcome = plan_neighbour(scenario.day(), limits)
+    outcome = plan_between_neighbours(scenario.day(), limits)
     assert outcome.status is RunStatus.INFEASIBLE
     assert {limits.describe(row) for row, _, _ in outcome.violations} == {("rating", bus)}
 
 
 def test_an_infeasible_day_lists_its_violations_within_the_iteration_limit() -> None:
     scenario = tightened(yingkou("09"), 3.0, 0.96, 1.05)
-    outcome = plan_neighbour(
+    outcome = plan_between_neighbours(
         scenario.day(), Limits.of(scenario.network), NeighbourSettings(iteration_count_max=30)
     )
     assert outcome.status is RunStatus.INFEASIBLE
@@ -257,43 +254,143 @@ def test_an_infeasible_site_is_named() -> None:
     )
     scenario = replace(scenario, devices=(*scenario.devices, broken))
     with pytest.raises(InputError, match="broken"):
-        plan_neighbour(scenario.day(), Limits.of(scenario.network))
+        plan_between_neighbours(scenario.day(), Limits.of(scenario.network))
 
 
 def test_progress_is_reported_each_iteration() -> None:
     scenario = bundled("six-bus")
     seen: list[Progress] = []
-    outcome = plan_neighbour(scenario.day(), Limits.of(scenario.network), progress=seen.append)
+    outcome = plan_between_neighbours(
+        scenario.day(), Limits.of(scenario.network), progress=seen.append
+    )
     assert tuple(seen) == outcome.history
     assert [entry.iteration for entry in seen] == list(range(1, len(seen) + 1))
     assert outcome.byte_count > 0
 
 
-@given(
-    seed=st.integers(0, 2**32 - 1),
-    reach=st.floats(0.1, 2.0),
-)
+@pytest.mark.parametrize(("coordination", "count_max"), [("neighbour", 100), ("published", 654)])
+def test_six_bus_converges_with_its_binding_limit(coordination: str, count_max: int) -> None:
+    above, iterations = gap(bundled("six-bus"), coordination=coordination)
+    assert abs(above) <= 1e-4
+    assert iterations <= count_max
+
+
+@pytest.mark.slow
+def test_averaging_needs_fewer_iterations_than_were_published() -> None:
+    above, iterations = gap(yingkou("09"), coordination="published")
+    assert abs(above) <= 1e-5
+    assert iterations <= 350
+
+
+@pytest.mark.parametrize("seed", [1, 3])
+def test_a_random_feeder_is_planned_as_well_as_centrally(seed: int) -> None:
+    """Both are planned again after the AC power flow. Seed 3 meets a limit within the tolerance."""
+    scenario = random_feeder(seed, bus_count=8)
+    plan = plan_day(scenario, "neighbour")
+    assert plan.is_as_wanted
+    assert plan.cost == pytest.approx(plan_day(scenario, "central").cost, rel=2e-4)
+    line_count = len(scenario.network.branches)
+    assert plan.outcome.message_count > 2 * line_count * plan.iteration_count_total
+
+
+@pytest.mark.parametrize(("coordination", "count_max"), [("neighbour", 50), ("published", 100)])
+def test_the_sites_end_an_infeasible_day_themselves(coordination: str, count_max: int) -> None:
+    scenario = six_bus_hours(17, 4)
+    network = replace(scenario.network, voltage_min_pu=1.015)
+    day, limits = replace(scenario, network=network).day(), Limits.of(network)
+    settings = NeighbourSettings(coordination=coordination, iteration_count_max=count_max)
+    outcome = plan_between_neighbours(day, limits, settings)
+    assert outcome.status is RunStatus.INFEASIBLE
+    assert outcome.iteration_count < count_max
+
+
+@pytest.mark.parametrize("coordination", ["neighbour", "published"])
+def test_a_substation_without_neighbours_plans_alone(coordination: str) -> None:
+    scenario = six_bus_hours(5, 4)
+    network = replace(scenario.network, buses=scenario.network.buses[:1], branches=())
+    alone = replace(
+        scenario,
+        network=network,
+        devices=tuple(replace(device, bus=network.slack_bus) for device in scenario.devices),
+        load_p_mw=scenario.load_p_mw.sum(axis=0, keepdims=True),
+        load_q_mvar=scenario.load_q_mvar.sum(axis=0, keepdims=True),
+    )
+    plan = plan_day(alone, "neighbour", coordination=coordination)
+    assert plan.is_as_wanted
+    assert plan.cost == pytest.approx(plan_day(alone, "central").cost, rel=2e-4)
+    assert plan.outcome.message_count == 0
+
+
+def test_a_limit_that_only_an_expensive_generator_meets_is_not_called_infeasible() -> None:
+    """The depot's price has to rise to twenty times the tariff."""
+    scenario = six_bus_hours(7, 3)
+    branches = tuple(
+        replace(branch, rating_mva=0.05) if branch.child == "depot" else branch
+        for branch in scenario.network.branches
+    )
+    load = scenario.load_p_mw.copy()
+    load[-1] = 0.2
+    diesel = Generator(name="diesel", bus=BusId("depot"), p_max_mw=0.3, cost_linear=3200.0)
+    above, _ = gap(
+        replace(
+            scenario,
+            devices=(*scenario.devices, diesel),
+            network=replace(scenario.network, branches=branches),
+            load_p_mw=load,
+        )
+    )
+    assert abs(above) <= 1e-4
+
+
+def test_averaging_follows_a_price_that_drifts_between_the_tariffs() -> None:
+    """The exchange of one interval is almost zero, so its price moves very slowly."""
+    scenario = small_scenario()
+    lighter = replace(
+        scenario, load_p_mw=0.8 * scenario.load_p_mw, load_q_mvar=0.8 * scenario.load_q_mvar
+    )
+    above, _ = gap(lighter, coordination="published")
+    assert abs(above) <= 1e-4
+
+
+def test_an_interrupted_run_returns_its_last_iterate() -> None:
+    scenario = bundled("six-bus")
+    day = scenario.day()
+
+    def stop(entry: Progress) -> None:
+        if entry.iteration == 7:
+            raise Interrupted
+
+    outcome = plan_between_neighbours(day, Limits.of(scenario.network), progress=stop)
+    assert outcome.status is RunStatus.ABORTED
+    assert outcome.iteration_count == 7
+    assert day.cost(outcome.setpoints) == pytest.approx(outcome.history[-1].cost)
+
+
+@given(seed=st.integers(0, 2**32 - 1), reach=st.floats(0.1, 2.0))
 @settings(max_examples=sweep_size(10, 30), deadline=None)
-def test_polygon_minimum_is_the_minimum(seed: int, reach: float) -> None:
-    rng = np.random.default_rng(seed)
-    root = rng.normal(size=(2, 2))
-    hessian = root @ root.T + 0.1 * np.eye(2)
-    linear = 3.0 * rng.normal(size=2)
-    minimiser = minimise_over_polygon(hessian[np.newaxis], linear[:, np.newaxis], reach)[:, 0]
-    sides = polygon_normals()
-    assert (sides @ minimiser).max() <= reach + 1e-9
-
-    def value(y: np.ndarray) -> float:
-        return float(0.5 * y @ hessian @ y - linear @ y)
-
+def test_flows_are_clipped_to_the_nearest_point_of_the_polygon(seed: int, reach: float) -> None:
+    values = 2.0 * np.random.default_rng(seed).normal(size=(3, 1))
+    line = Line(
+        name="line",
+        resistance_pu=0.0,
+        reactance_pu=0.0,
+        squared_min=np.array([-1.0]),
+        squared_max=np.array([1.0]),
+        apothem_pu=np.array([reach]),
+    )
+    clipped = clip_to_limits(line, values, 0.0)
+    assert overload(line, clipped) <= 1e-7
+    assert clipped[2] == np.clip(values[2], -1.0, 1.0)
+    sides, flow = np.array(POLYGON_NORMALS), values[:2, 0]
     oracle = optimize.minimize(
-        value,
+        lambda y: 0.5 * float((y - flow) @ (y - flow)),
         np.zeros(2),
-        jac=lambda y: hessian @ y - linear,
+        jac=lambda y: y - flow,
         constraints={"type": "ineq", "fun": lambda y: reach - sides @ y, "jac": lambda _: -sides},
         method="SLSQP",
     )
-    assert value(minimiser) <= oracle.fun + 1e-6 * max(1.0, abs(oracle.fun))
+    distance = 0.5 * float(np.sum((clipped[:2, 0] - flow) ** 2))
+    assert distance <= oracle.fun + 1e-6 * max(1.0, oracle.fun)
 
 
 @pytest.mark.parametrize("content", [b"", b"1234567", bytes(8 * 5), np.full(6, np.nan).tobytes()])

@@ -1,1 +1,1 @@
-"""Coordination between neighbouring sites: exchange ADMM along the tree, or consensus ADMM."""
+"""The protocol between neighbours: ADMM by messages along the lines, without a coordinator."""

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from veilgrid.coordination.anderson import DRIFT_RATIO_MIN, EXTRAPOLATION_MAX, RESIDUAL_GROWTH_MAX
+from veilgrid.coordination.anderson import EXTRAPOLATION_MAX, RESIDUAL_GROWTH_MAX
 from veilgrid.coordination.deterministic_float import inverse, ordered_sum
 from veilgrid.grid.network import Floats
 
@@ -27,13 +27,13 @@ class Acceleration(NamedTuple):
         The number of past iterations that are mixed.
     mixing_interval
         The number of iterations from one mixed step to the next.
-    follows_drift
-        Whether steps grow while mixing does not reduce the residual [coordination 5].
+    drift_ratio_min
+        Steps grow while mixing leaves more than this fraction of the residual [coordination 5].
     """
 
     memory: int
     mixing_interval: int
-    follows_drift: bool
+    drift_ratio_min: float
 
 
 class Mixing(NamedTuple):
@@ -133,8 +133,7 @@ class Mixer:
             return Mixing(np.zeros(0))
         self._residual_before_mixing = residual
         mixed_square = float(ordered_sum(weights * ordered_sum(self._gram * weights)))
-        is_drifting = math.sqrt(max(mixed_square, 0.0)) > DRIFT_RATIO_MIN * residual
-        if not (is_drifting and self._settings.follows_drift):
+        if math.sqrt(max(mixed_square, 0.0)) <= self._settings.drift_ratio_min * residual:
             self._extrapolation = 1.0
             return Mixing(weights)
         self._extrapolation = min(2.0 * self._extrapolation, EXTRAPOLATION_MAX)

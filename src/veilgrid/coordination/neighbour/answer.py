@@ -22,7 +22,8 @@ class Response(NamedTuple):
     residual : flat
         The site's part of the fixed-point residual, weighted by the penalties.
     primal, dual, price_max
-        The largest residuals, and the largest price.
+        The largest residuals, and the largest price. In the primal residual, squared voltages are
+        multiplied by the feeder's power range, so that it does not depend on the base power.
     point, multiplier : (3, interval)
         Values of the site's own line that keep its limits, and the multipliers of these limits. At
         the substation, the first multiplier is the price of the exchange.

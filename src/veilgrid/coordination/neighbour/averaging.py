@@ -26,7 +26,7 @@ from veilgrid.coordination.neighbour.site_data import Line, SiteProfile, Supply
 from veilgrid.coordination.neighbour.survey import Surroundings
 from veilgrid.grid.network import Floats
 
-ACCELERATION: Final = Acceleration(memory=10, mixing_interval=5, follows_drift=False)
+ACCELERATION: Final = Acceleration(memory=10, mixing_interval=5, drift_ratio_min=0.995)
 
 LOWER, UPPER = 0, 1
 
@@ -55,6 +55,7 @@ class Averaging:
         penalty = np.array(
             [line_penalties(surroundings.units, survey.site_count) for survey in surveys]
         )
+        self._primal_scale = surroundings.primal_scale
         self._penalty = penalty[:, :, np.newaxis]
         # The copies are the point nearest to their targets with balance . copies = (demand, 0).
         self._balance = _balance_rows(profile.children)
@@ -127,13 +128,14 @@ class Averaging:
         self._copies = copies
         lines = slice(0 if isinstance(self._profile.upstream, Supply) else 1, None)
         residual = (copies - average[:, np.newaxis]) * np.sqrt(self._penalty)[:, np.newaxis]
+        mismatch = copies[lines, LOWER] - copies[lines, UPPER]
         previous = average if self._previous_average is None else self._previous_average
         self._previous_average = average
         prices = self._penalty[0, :2] * (self.iterate[0, LOWER, :2] - average[0, :2])
         return Response(
             payload=own[0],
             residual=residual[lines].ravel(),
-            primal=float(np.abs(copies[lines, LOWER] - copies[lines, UPPER]).max(initial=0.0)),
+            primal=float(np.abs(self._primal_scale * mismatch).max(initial=0.0)),
             dual=float(np.abs(self._penalty[0, :2] * (average - previous)[0, :2]).max()),
             price_max=float(np.abs(prices).max()),
             point=average[0],

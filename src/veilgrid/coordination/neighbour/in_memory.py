@@ -10,7 +10,11 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from veilgrid.coordination.baselines import diagnose_infeasible_sites, least_violation
+from veilgrid.coordination.baselines import (
+    diagnose_infeasible_sites,
+    least_violation,
+    stack_site_problems,
+)
 from veilgrid.coordination.loop import is_feasible
 from veilgrid.coordination.neighbour.answer import SiteAnswer
 from veilgrid.coordination.neighbour.machine import SiteMachine
@@ -30,6 +34,8 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.machine import Machine, NodeId
+from veilgrid.qp.problem import SolveStatus
+from veilgrid.qp.solve import solve
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.in_memory import InMemoryRunner
 
@@ -145,8 +151,8 @@ def collect_result(
         idle if answer.setpoints is None else answer.setpoints
         for answer, idle in zip(answers, day.load_only, strict=True)
     ]
-    if status is not RunStatus.ABORTED:
-        _check_site_constraints(day, setpoints)
+    if status is not RunStatus.ABORTED and not _keep_site_constraints(day, setpoints):
+        status = RunStatus.ABORTED
     violations: tuple[tuple[int, int, float], ...] = ()
     if status in (RunStatus.INFEASIBLE, RunStatus.ITERATION_LIMIT):
         violations = least_violation(day, limits)
@@ -173,9 +179,16 @@ def collect_result(
     )
 
 
-def _check_site_constraints(day: Day, setpoints: Sequence[Floats]) -> None:
-    """Raise an error that names the sites whose own constraints have no solution."""
+def _keep_site_constraints(day: Day, setpoints: Sequence[Floats]) -> bool:
+    """Return whether set-points are feasible; absurd prices can make a site's solver fail.
+
+    Raises
+    ------
+    InputError
+        The constraints of a site have no solution.
+    """
     pairs = zip(day.sites, setpoints, strict=True)
-    infeasible = [site for site, x in pairs if not is_feasible(site, x)]
-    if infeasible:
-        raise InputError(diagnose_infeasible_sites(infeasible, day.network.base_mva))
+    suspects = [site for site, x in pairs if not is_feasible(site, x)]
+    if suspects and solve(stack_site_problems(suspects)).status is SolveStatus.INFEASIBLE:
+        raise InputError(diagnose_infeasible_sites(suspects, day.network.base_mva))
+    return not suspects

@@ -55,7 +55,7 @@ def marginal_tariff(supply: Supply, exchange: Floats, penalty: Floats | float) -
 
 
 def _outside_circle(flow: Floats, radius: Floats) -> "np.typing.NDArray[np.intp]":
-    return (flow[0] * flow[0] + flow[1] * flow[1] > radius * radius).nonzero()[0]
+    return np.nonzero(flow[0] * flow[0] + flow[1] * flow[1] > radius * radius)[0]
 
 
 def _projections(active: Floats, reactive: Floats) -> Floats:

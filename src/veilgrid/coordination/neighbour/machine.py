@@ -18,7 +18,7 @@ import msgspec
 import numpy as np
 
 from veilgrid.coordination.neighbour import averaging, sweep
-from veilgrid.coordination.neighbour.acceleration import History, Mixer, Mixing
+from veilgrid.coordination.neighbour.acceleration import Acceleration, History, Mixer, Mixing
 from veilgrid.coordination.neighbour.answer import Method, SiteAnswer
 from veilgrid.coordination.neighbour.messages import (
     MAGNITUDE_MAX,
@@ -41,7 +41,8 @@ from veilgrid.coordination.neighbour.stopping import (
     MARGIN_MAX,
     NeighbourSettings,
     StoppingRule,
-    nodal_prices,
+    price_difference,
+    relief,
     report_subtree,
     site_gap,
 )
@@ -74,7 +75,8 @@ from veilgrid.machine import (
 RESEND = "neighbour-resend"
 """The name of the timer after which a site repeats its last message to its parent."""
 
-_METHODS = {
+_MethodType = Callable[[SiteProfile, Surroundings, Floats | None], Method]
+_METHODS: dict[str, tuple[_MethodType, Acceleration]] = {
     "neighbour": (sweep.Sweep, sweep.ACCELERATION),
     "published": (averaging.Averaging, averaging.ACCELERATION),
 }
@@ -139,7 +141,7 @@ class SiteMachine:
         self._epoch = epoch
         self._addresses = addresses or {}
         self._start = start
-        self._method_type, acceleration = _METHODS[settings.coordination]
+        acceleration = _METHODS[settings.coordination][1]
         self._history = History(acceleration.memory)
         self._mixer = Mixer(acceleration)
         self._child_names = [line.name for line in profile.children]
@@ -150,6 +152,7 @@ class SiteMachine:
         self._sent_up: Up | None = None
         self._sent_down: dict[str, Down] = {}
         self._margin = 0.0
+        self._is_probe = False
         self._solution = LocalSolution(profile.forecast, profile.forecast_cost)
         self._best_response = self._solution
         self._multiplier = np.zeros((3, profile.interval_count))
@@ -274,7 +277,8 @@ class SiteMachine:
         elif self._phase is _Phase.ITERATION:
             body = self._report(children)
         else:
-            amount = site_gap(self._prices, self._solution, self._best_response)
+            measure = relief if self._is_probe else site_gap
+            amount = measure(self._prices, self._solution, self._best_response)
             for child in children:
                 amount += child.amount
             body = Gap(amount)
@@ -313,14 +317,19 @@ class SiteMachine:
         is_restart = feeder.has_new_penalties or (self.iteration == 1 and self._start is not None)
         mixing = self._mixer.choose(decode_doubles(feeder.products), is_restart=is_restart)
         status = None if rule.is_check_due else rule.status_without_plan
-        has_prices = rule.is_check_due or status is not None
+        prices = b""
+        if rule.probe_scale:
+            prices = encode_doubles(np.zeros_like(self._prices))
+        elif rule.is_check_due or status is not None:
+            prices = encode_doubles(self._multiplier[:2])
         return Step(
             weights=encode_doubles(mixing.weights),
             extrapolation=mixing.extrapolation,
             is_restart=mixing.is_restart,
             margin=rule.margin,
             status=status,
-            prices=encode_doubles(self._multiplier[:2]) if has_prices else b"",
+            prices=prices,
+            probe_scale=rule.probe_scale,
         )
 
     def _apply(self, subtree: UpBody, answer: DownBody, effects: list[Effect]) -> None:
@@ -361,7 +370,8 @@ class SiteMachine:
             units = units_below(upstream, units, subtree)
         children = [self._from_children[name] for name in self._child_names]
         surroundings = Surroundings(units, subtree, children)
-        self._method = self._method_type(self.profile, surroundings, self._start)
+        method_type = _METHODS[self._settings.coordination][0]
+        self._method = method_type(self.profile, surroundings, self._start)
         if isinstance(upstream, Supply):
             self._stopping_rule = StoppingRule(upstream, surroundings, self._settings)
         return units
@@ -374,11 +384,13 @@ class SiteMachine:
         if step.is_restart:
             method.restart()
         self._margin = step.margin
+        self._is_probe = step.probe_scale > 0.0
         prices = b""
         if step.prices:
             self._prices = decode_rows(step.prices, count)
             if isinstance(upstream, Line):
-                self._prices = nodal_prices(upstream, self._prices, self._multiplier, subtree)
+                difference = price_difference(upstream, self._multiplier, subtree)
+                self._prices = self._prices + (step.probe_scale or 1.0) * difference
             prices = encode_doubles(self._prices)
         return [
             msgspec.structs.replace(step, prices=prices, payload=encode_doubles(payload))

@@ -2,7 +2,7 @@
 
 A site sends :class:`Up` once it has heard from all its children, and the substation answers with a
 :class:`Down` that every site passes on. The first round is the survey; each later one is an
-iteration or a check of the optimality gap [coordination 11.2]. Arrays are little-endian doubles.
+iteration or a check [coordination 11.2]. Arrays are little-endian doubles.
 Powers and voltages are per-unit, and prices are in currency per per-unit and interval.
 """
 
@@ -125,6 +125,8 @@ class Step(msgspec.Struct, frozen=True, tag=True, array_like=True):
         The final status, if the run ends here without a plan that passed the check.
     prices : (P or Q, interval), or empty
         The sender's nodal prices. Without a status, they ask for a check.
+    probe_scale
+        In a check of feasibility, the factor on the limits' multipliers, and otherwise zero.
     payload
         The values that the coordination method sends down this line.
     """
@@ -136,10 +138,14 @@ class Step(msgspec.Struct, frozen=True, tag=True, array_like=True):
     status: RunStatus | None
     prices: bytes = b""
     payload: bytes = b""
+    probe_scale: float = 0.0
 
 
 class Gap(msgspec.Struct, frozen=True, tag=True, array_like=True):
-    """What the sites of a subtree would save by their best responses to the prices, in currency."""
+    """What the sites of a subtree would save by their best responses to the prices, in currency.
+
+    In a check of feasibility, device costs are left out.
+    """
 
     amount: float
 

@@ -4,6 +4,9 @@ The multipliers of the tariff and of the lines' limits define dual feasible noda
 of the plan exceeds the lower bound at these prices by the *network gap*, which every report
 carries, plus the sites' gaps, which need a best response and are asked for only when the rest is
 small. The substation compares the sums with the tolerances; it sees no other site's problem.
+
+A check of feasibility uses the same messages. If the best responses to very high prices of the
+limits still violate these limits on average, no plan exists (Farkas' lemma).
 """
 
 import math
@@ -32,10 +35,10 @@ ITERATION_COUNTS_MAX: Final = {"neighbour": 600, "published": 4000}
 VIOLATION_MAX = 9e-7
 """The largest violation of a limit at which a run stops, per-unit."""
 
-MISMATCH_MAX = 1e-3
-"""The largest final difference between two copies of a variable, which is the primal residual.
+MISMATCH_MAX = 2e-4
+"""The largest final primal residual, as a fraction of the feeder's power range.
 
-It is per-unit, as in [Sun 2024], and shrinks with the power range of feeders below one per-unit.
+On the feeder of [Sun 2024], this is about the paper's tolerance of 1e-3 per-unit.
 """
 
 MARGIN_SHARE = 0.4
@@ -44,11 +47,17 @@ MARGIN_SHARE = 0.4
 MARGIN_MAX = 2.0**-9
 MARGIN_INTERVAL = 8
 
-PRICE_FACTOR_MAX = 200.0
-"""A price above this multiple of the highest tariff indicates a limit that cannot be met."""
+SUSPECT_PRICE_FACTOR = 1.2
+"""Feasibility is checked if a limit is violated at this multiple of the highest tariff."""
 
-DIVERGED_COUNT_MAX = 12
-"""A run ends as infeasible after this many consecutive iterations with such a price."""
+PROBE_PRICE_FACTOR = 1000.0
+"""The multiple of the highest tariff to which a check of feasibility raises the prices."""
+
+PRICE_FACTOR_MAX = 1e5
+"""Prices above this multiple of the highest tariff have diverged."""
+
+PROBE_PAUSE_MIN = 15
+"""The number of iterations before a check of feasibility. The pause grows with the run."""
 
 _UNLIMITED = -1e6
 """The stand-in for an infinite voltage limit, since messages hold only finite numbers."""
@@ -126,19 +135,21 @@ def report_subtree(
     )
 
 
-def nodal_prices(line: Line, above: Floats, multiplier: Floats, subtree: Report) -> Floats:
-    """Return the prices (P or Q, interval) at the lower end of a line, from those above it."""
-    voltage_value = decode_rows(subtree.profiles, above.shape[1])[2]
+def price_difference(line: Line, multiplier: Floats, subtree: Report) -> Floats:
+    """Return the prices (P or Q, interval) at the lower end of a line minus those above it."""
+    voltage_value = decode_rows(subtree.profiles, multiplier.shape[1])[2]
     impedance = np.array([[line.resistance_pu], [line.reactance_pu]])
-    return np.asarray(above + multiplier[:2] - 2.0 * impedance * voltage_value)
+    return np.asarray(multiplier[:2] - 2.0 * impedance * voltage_value)
+
+
+def relief(prices: Floats, planned: LocalSolution, best: LocalSolution) -> float:
+    """Return by how much a site's best response lowers its payment, in currency."""
+    return _total(prices * (planned.demand - best.demand))
 
 
 def site_gap(prices: Floats, planned: LocalSolution, best: LocalSolution) -> float:
     """Return what a site would save by its best response to the prices, in currency."""
-    saving = (
-        planned.device_cost - best.device_cost + _total(prices * (planned.demand - best.demand))
-    )
-    return max(saving, 0.0)
+    return max(planned.device_cost - best.device_cost + relief(prices, planned, best), 0.0)
 
 
 def exchange_cost(supply: Supply, exchange: Floats) -> float:
@@ -165,6 +176,8 @@ class StoppingRule:
         The margin for the next iteration.
     is_check_due
         Whether the last report was good enough to ask for the sites' gaps.
+    probe_scale
+        The factor on the limits' multipliers if a check of feasibility is due, or zero.
     """
 
     def __init__(
@@ -175,18 +188,21 @@ class StoppingRule:
         self._iteration_count_max = (
             settings.iteration_count_max or ITERATION_COUNTS_MAX[settings.coordination]
         )
-        self._mismatch_max = MISMATCH_MAX * min(surroundings.units.power, 1.0)
+        self._mismatch_max = MISMATCH_MAX * surroundings.units.power
         forecast = surroundings.profiles(len(supply.buy))[0][0]
         turnover = exchange_cost(supply, np.abs(forecast))
         self._reference_cost_min = max(0.005 * turnover, REFERENCE_COST_MIN)
         self._peak_cost = surroundings.units.price * surroundings.subtree.peak_sum * len(forecast)
         tariff_max = float(np.abs([supply.buy, supply.sell]).max())
-        self._price_max = PRICE_FACTOR_MAX * (tariff_max or surroundings.units.price)
+        self._tariff_max = tariff_max or surroundings.units.price
         self.margin = 0.0
         self.is_check_due = False
+        self.probe_scale = 0.0
         self._iteration = 0
         self._next_check = 0
-        self._diverged_count = 0
+        self._next_probe = PROBE_PAUSE_MIN
+        self._has_diverged = False
+        self._excess = 0.0
         self._allowed_gap = 0.0
         self._network_gap = math.inf
 
@@ -207,19 +223,23 @@ class StoppingRule:
         # Sites declare their device costs, so a cap keeps a false one from widening the tolerance.
         reference_cost = min(abs(cost), max(4.0 * abs(bill), self._peak_cost))
         self._allowed_gap = self._gap_max * max(reference_cost, self._reference_cost_min)
-        self._network_gap = (
-            feeder.limit_gap
-            - supply.voltage_squared * _total(voltage_value)
-            + (bill - _total(price * exchange))
-        )
+        limit_gap = feeder.limit_gap - supply.voltage_squared * _total(voltage_value)
+        self._network_gap = limit_gap + (bill - _total(price * exchange))
+        self._excess = -limit_gap - VIOLATION_MAX * feeder.margin_cost
         self.is_check_due = (
             violation <= VIOLATION_MAX
             and feeder.primal <= self._mismatch_max
             and self._network_gap <= self._allowed_gap
             and iteration >= min(self._next_check, self._iteration_count_max)
         )
-        has_diverged = feeder.price_max > self._price_max and violation > VIOLATION_MAX
-        self._diverged_count = self._diverged_count + 1 if has_diverged else 0
+        price_factor = feeder.price_max / self._tariff_max
+        self._has_diverged = price_factor > PRICE_FACTOR_MAX
+        is_suspect = violation > VIOLATION_MAX and price_factor > SUSPECT_PRICE_FACTOR
+        is_probe_due = iteration >= self._next_probe and self.status_without_plan is None
+        self.probe_scale = 0.0
+        if is_suspect and is_probe_due and self._excess > 0.0:
+            self.probe_scale = max(PROBE_PRICE_FACTOR / price_factor, 1.0)
+            self._next_probe = iteration + max(PROBE_PAUSE_MIN, iteration // 3)
         if feeder.margin_cost > 0.0 and iteration % MARGIN_INTERVAL == 0:
             margin = min(MARGIN_SHARE * self._allowed_gap / feeder.margin_cost, MARGIN_MAX)
             if not self.margin / 1.3 < margin < 1.5 * self.margin:  # Every change costs iterations.
@@ -229,15 +249,20 @@ class StoppingRule:
     @property
     def status_without_plan(self) -> RunStatus | None:
         """The status with which the run has to end now unless it passes a check."""
-        if self._diverged_count >= DIVERGED_COUNT_MAX:
+        if self._has_diverged:
             return RunStatus.INFEASIBLE
         if self._iteration >= self._iteration_count_max:
             return RunStatus.ITERATION_LIMIT
         return None
 
-    def conclude(self, site_gaps: float) -> RunStatus | None:
-        """Return the status after a check, or ``None`` if the iteration continues."""
-        gap = self._network_gap + site_gaps
+    def conclude(self, amount: float) -> RunStatus | None:
+        """Return the status after a check, or ``None`` if the iteration continues.
+
+        ``amount`` is the sum of the sites' gaps, or of their relief in a check of feasibility.
+        """
+        if self.probe_scale:
+            return RunStatus.INFEASIBLE if amount < self.probe_scale * self._excess else None
+        gap = self._network_gap + amount
         if gap <= self._allowed_gap:
             return RunStatus.CONVERGED
         pause = 1 if gap < 3.0 * self._allowed_gap else 3

@@ -35,6 +35,11 @@ class Surroundings(NamedTuple):
     subtree: Survey
     children: Sequence[Survey]
 
+    @property
+    def primal_scale(self) -> Floats:
+        """The factors of P, Q and the squared voltage in the primal residual, (3, 1)."""
+        return np.array([[1.0], [1.0], [self.units.power]])
+
     def profiles(self, interval_count: int) -> tuple[Floats, Floats]:
         """Return the decoded ``profiles`` of ``subtree`` and of ``units``."""
         return (

@@ -27,7 +27,7 @@ from veilgrid.coordination.neighbour.survey import Surroundings
 from veilgrid.errors import invariant
 from veilgrid.grid.network import Floats
 
-ACCELERATION: Final = Acceleration(memory=15, mixing_interval=3, follows_drift=True)
+ACCELERATION: Final = Acceleration(memory=15, mixing_interval=3, drift_ratio_min=0.8)
 
 RELAXATION = 1.7
 
@@ -95,6 +95,7 @@ class Sweep:
         self._next_factor = self._factor
         self._previous_demand = self.iterate[0, :2]
         self._margin = 0.0
+        self._primal_scale = surroundings.primal_scale[[0, 1, 0, 1, 2]]
         self._image = self.iterate[0]
         self._offset = np.zeros((3, count))
         self._line_offset = np.zeros((3, count))
@@ -146,7 +147,7 @@ class Sweep:
         return Response(
             payload=self._eliminate(children),
             residual=(self._weight * residual)[self._is_weighted],
-            primal=float(np.abs(residual).max()),
+            primal=float(np.abs(self._primal_scale * residual).max()),
             dual=float(np.abs(movement).max()),
             price_max=float(np.abs(multiplier[:4]).max()),
             point=point,
