@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from veilgrid.billing.statements import Bill
     from veilgrid.coordination.outcome import RunStatus
     from veilgrid.errors import Finding, InputError, ScenarioError, VeilgridError
+    from veilgrid.grid.custom_device import CustomDevice
     from veilgrid.grid.lindistflow import Limits
     from veilgrid.plan.day_plan import DayPlan
     from veilgrid.plan.pipeline import plan_day
@@ -36,6 +37,7 @@ __all__ = [
     "Backtest",
     "Bill",
     "CapacityResult",
+    "CustomDevice",
     "CustomResult",
     "DayPlan",
     "Finding",
@@ -66,6 +68,7 @@ _HOMES = {
     "Backtest": "veilgrid.backtesting.result",
     "Bill": "veilgrid.billing.statements",
     "CapacityResult": "veilgrid.analytics.api.results",
+    "CustomDevice": "veilgrid.grid.custom_device",
     "CustomResult": "veilgrid.analytics.api.custom",
     "DayPlan": "veilgrid.plan.day_plan",
     "Finding": "veilgrid.errors",
