@@ -2,7 +2,9 @@
 
 import click
 
+from veilgrid.cli.study.trilemma import trilemma
 
-@click.group()
+
+@click.group(commands=[trilemma])
 def study() -> None:
     """Run a study of one of the two systems, and write an illustrated report."""

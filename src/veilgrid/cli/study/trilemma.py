@@ -1,0 +1,44 @@
+"""``veilgrid study trilemma``: reproduce the experiments of [Sun 2024]."""
+
+from pathlib import Path
+
+import click
+
+from veilgrid.cli.study.options import (
+    add_study_options,
+    finish_study,
+    prepare_folder,
+    print_progress,
+)
+from veilgrid.cli.warnings import print_warnings
+from veilgrid.report.studies.trilemma import trilemma_page
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.study.trilemma.experiments import DEFAULT_DAY, run_trilemma
+
+
+@click.command()
+@click.option(
+    "--days",
+    multiple=True,
+    metavar="FOLDER...",
+    help=f"Scenarios to plan, as folders or bundled names. Default: {DEFAULT_DAY}.",
+)
+@click.argument("more_days", nargs=-1, metavar="")
+@add_study_options
+def trilemma(
+    days: tuple[str, ...], more_days: tuple[str, ...], out: Path, seed: int, as_json: bool
+) -> int:
+    """Reproduce the experiments of Sun et al. 2024 on dispatch between neighbours.
+
+    The report has the costs by day and scheme, the convergence, the payments along the feeder, the
+    three attacks against each baseline, what a mask hides, and the time against the number of
+    workers. `veilgrid import pachain` converts the authors' days; with them, the published figures
+    stand beside ours.
+    """
+    scenarios = [open_scenario(name) for name in (*days, *more_days) or (DEFAULT_DAY,)]
+    warnings = print_warnings([remark for scenario in scenarios for remark in scenario.remarks])
+    prepare_folder(out)
+    summary = run_trilemma(scenarios, seed, print_progress) | {"remarks": warnings}
+    focus = next(scenario for scenario in scenarios if scenario.name == summary["focus"])
+    finish_study(out, summary, trilemma_page(summary, focus.network), as_json)
+    return 0

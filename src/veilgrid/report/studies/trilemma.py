@@ -1,0 +1,376 @@
+"""The report of ``veilgrid study trilemma``, from its JSON object.
+
+The figures that it quotes from the paper are those of [Sun 2024].
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from veilgrid.grid.network import Network
+from veilgrid.report.plots.style import format_fixed
+from veilgrid.report.studies import trilemma_charts as charts
+from veilgrid.report.studies.trilemma_charts import Summary
+from veilgrid.report.study_page import KeyFigure, Section, StudyPage, TextTable
+from veilgrid.study.trilemma import published
+
+_SCHEME_MEANINGS: Final = {
+    "alone": "Each site optimises against the tariff by itself.",
+    "central": "One planner sees all data and solves the whole problem.",
+    "ledger": "The central plan is checked by validators, with all data on a ledger.",
+    "published": "Neighbours agree by the paper's averaging (consensus ADMM).",
+    "neighbour": "Neighbours agree by our sweep, with one message up and one down each line.",
+    "neighbour-ledger": "The same, checked by validators, with all data in plain text.",
+    "masked": "The paper's system: neighbours, masks, workers and validators, with our sweep.",
+    "sealed": "Our scheme, whose coordinator runs in secure multi-party computation (MPC).",
+}
+
+_ATTACK_TEXTS: Final = {
+    "dishonest-site": (
+        "A site sends local results as if its load were 5 % smaller than it is.",
+        "In the paper, site 5 gains 228 CNY without a ledger, and nothing with one. The paper "
+        "falsifies other values than we do, so only the outcomes are comparable.",
+    ),
+    "colluding-dispatcher": (
+        "Whoever plans favours one site. Between neighbours nobody plans, so the substation "
+        "overstates the tariff instead.",
+        "In the paper, the dispatcher and site 52 gain 2,221 CNY, and the cost rises by 0.4 %. The "
+        "size of the manipulation is the attacker's choice, and ours differs.",
+    ),
+    "refusing-site": (
+        "A site stops responding in the third iteration.",
+        "In the paper, excluding site 5 raises the cost by 1.5 % and costs that site 146 CNY. Here "
+        "the excluded site follows its stand-alone plan and pays the tariff, and its neighbours "
+        "still net their demand against it. Any further difference is unexplained.",
+    ),
+}
+"""The description of each attack, and what the paper reports for it."""
+
+
+def trilemma_page(summary: Summary, network: Network) -> StudyPage:
+    """Return the page of a study. ``network`` is that of the day ``summary["focus"]``."""
+    names = [day["scenario"] for day in summary["days"]]
+    sections = [
+        _costs(summary),
+        *_comparison_with_paper(summary),
+        _convergence(summary),
+        _payments(summary, network),
+        _attacks(summary),
+        _masks(summary),
+        _audits(summary),
+        _workers(summary),
+    ]
+    return StudyPage(
+        command=f"veilgrid study trilemma --days {' '.join(names)} --seed {summary['seed']}",
+        title="Dispatch between neighbours: decentralisation, security and privacy",
+        introduction="Sun et al. (2024) propose to plan a feeder's day with no coordinator, with "
+        "no participant able to cheat, and without revealing any site's data. This study runs "
+        "their experiments on veilgrid's implementation, beside our scheme sealed.",
+        figures=_key_figures(summary),
+        sections=sections,
+        warnings=summary["remarks"],
+    )
+
+
+def _focus(summary: Summary) -> Mapping[str, Any]:
+    days: Sequence[Mapping[str, Any]] = summary["days"]
+    return next(day for day in days if day["scenario"] == summary["focus"])
+
+
+def _span(counts: Sequence[int]) -> str:
+    low, high = min(counts), max(counts)
+    return f"{low:,}" if low == high else f"{low:,} to {high:,}"
+
+
+def _secrets_recovered(summary: Summary, scheme: str) -> list[Mapping[str, Any]]:
+    """Return the audit's attacks that recovered any part of a value that is not public."""
+    return [
+        row
+        for row in summary["audits"]
+        if row["scheme"] == scheme and row["share_recovered"] > 0 and not row["public_by_design"]
+    ]
+
+
+def _key_figures(summary: Summary) -> list[KeyFigure]:
+    days, currency = summary["days"], summary["currency"]
+    cost, alone, central = (
+        sum(day[key] for day in days) for key in ("cost", "cost_alone", "cost_central")
+    )
+    averaging = _span([day["schemes"]["published"]["iterations"] for day in days])
+    outcomes = [item["outcome"] for item in summary["attacks"] if item["scheme"] == "masked"]
+    stopped = sum(outcome in ("prevented", "contained") for outcome in outcomes)
+    masked_share, sealed_share = (
+        max((row["share_recovered"] for row in _secrets_recovered(summary, scheme)), default=0.0)
+        for scheme in ("masked", "sealed")
+    )
+    return [
+        KeyFigure(
+            "cost without a coordinator",
+            f"{format_fixed(cost)} {currency}",
+            f"{format_fixed(central)} by a central planner, {format_fixed(alone)} alone",
+        ),
+        KeyFigure(
+            "iterations",
+            _span([day["iterations"] for day in days]),
+            f"{averaging} with the paper's averaging",
+        ),
+        KeyFigure(
+            "attacks stopped",
+            f"{stopped} of {len(outcomes)}",
+            "with validators and a ledger",
+            "good" if stopped == len(outcomes) else "bad",
+        ),
+        KeyFigure(
+            "recovered despite the masks",
+            f"{masked_share:.0%}",
+            f"of the most exposed private data; {sealed_share:.0%} under sealed",
+            "bad" if masked_share else "good",
+        ),
+    ]
+
+
+def _cost_cell(plan: Mapping[str, Any]) -> str:
+    if plan["cost"] is None:
+        return plan["status"].replace("_", " ")
+    return format_fixed(plan["cost"]) + ("" if plan["passed"] else " *")
+
+
+def _costs(summary: Summary) -> Section:
+    schemes = list(summary["days"][0]["schemes"])
+    rows = [
+        [day["scenario"], *(_cost_cell(day["schemes"][scheme]) for scheme in schemes)]
+        for day in summary["days"]
+    ]
+    is_passed = all(plan["passed"] for day in summary["days"] for plan in day["schemes"].values())
+    checks = "Every joint plan converged, is certified as optimal and passes the AC power flow."
+    if not is_passed:
+        checks = "* This plan did not converge, or fails the certificate or the AC power flow."
+    return Section(
+        heading="Costs by day and scheme",
+        tables=[
+            TextTable(["day", *schemes], rows, caption=f"Costs in {summary['currency']}. {checks}"),
+            TextTable(["scheme", "who plans"], list(_SCHEME_MEANINGS.items()), ["who plans"]),
+        ],
+        charts=[charts.plot_savings(summary)],
+    )
+
+
+def _comparison_with_paper(summary: Summary) -> list[Section]:
+    """Return the section on the authors' days, if there are any."""
+    days = [day for day in summary["days"] if day["paper"]]
+    if not days:
+        return []
+    header = ["published", "ours", "regularisation", "last interval", "unexplained"]
+    tables = []
+    for kind in ("alone", "central"):
+        rows = []
+        for day in days:
+            paper, ours = day["paper"], day[f"cost_{kind}"]
+            terms = [paper[f"regularisation_{kind}"], -paper["free_energy"]]
+            values = [
+                paper[f"cost_{kind}"],
+                ours,
+                *terms,
+                paper[f"cost_{kind}"] - ours - sum(terms),
+            ]
+            rows.append([day["scenario"], *(format_fixed(value, 0) for value in values)])
+        tables.append(TextTable([f"{kind}, in CNY", *header], rows))
+    rows = [
+        [
+            day["scenario"],
+            format_fixed(day["paper"]["cost"], 0),
+            format_fixed(day["paper"]["cost"] - day["paper"]["cost_central"], 0),
+            format_fixed(day["cost"], 0),
+            format_fixed(day["cost"] - day["cost_central"], 0),
+        ]
+        for day in days
+    ]
+    tables.append(
+        TextTable(
+            ["masked, in CNY", "published", "above their central", "ours", "above our central"],
+            rows,
+            caption="No feasible plan costs less than the central one. The published costs lie on "
+            "both sides of it, as they would if the iteration stopped while neighbours still "
+            "disagreed. We have not confirmed that, so this difference is unexplained.",
+        )
+    )
+    paragraph = (
+        "The authors' model differs from ours in two terms. It adds 0.05 x² to the cost for every "
+        "variable, which we evaluate on our plan (regularisation). Its condition on a battery's "
+        "final charge counts the last quarter hour's charging as a whole hour, which gives the "
+        "batteries free energy (last interval). The last column is what these two leave."
+    )
+    return [
+        Section(heading="The published costs beside ours", paragraphs=[paragraph], tables=tables)
+    ]
+
+
+def _convergence(summary: Summary) -> Section:
+    days = summary["days"]
+    header = ["iterations", "the paper's averaging", "our sweep, masked", "sealed"]
+    rows = [
+        [
+            day["scenario"],
+            *(
+                f"{day['schemes'][name]['iterations']:,}"
+                for name in ("published", "masked", "sealed")
+            ),
+        ]
+        for day in days
+    ]
+    caption = "The counts include plans that the AC power flow rejected."
+    if any(day["paper"] for day in days):
+        header.append("published")
+        for row, day in zip(rows, days, strict=True):
+            row.append(f"{day['paper']['iterations']:,}" if day["paper"] else "–")
+        caption += (
+            " Our averaging differs from the published one in its penalties, which are in the "
+            "day's natural units, and it stops by the duality gap instead of the residuals."
+        )
+    return Section(
+        heading="Convergence",
+        paragraphs=[
+            "Averaging carries information across one line in each iteration. The sweep solves the "
+            "line equations of the whole feeder in each iteration, still by messages between "
+            f"neighbours only. The curves show the first run of {summary['focus']}."
+        ],
+        tables=[TextTable(header, rows, caption=caption)],
+        charts=charts.plot_residuals(summary),
+    )
+
+
+def _payments(summary: Summary, network: Network) -> Section:
+    payments, currency = summary["payments"], summary["currency"]
+    made_whole = sum(site["made_whole"] < 0 for site in payments["sites"])
+    rationality = "No site pays more than it would alone"
+    if not payments["individually_rational"]:
+        rationality = "Some sites pay more than they would alone"
+    if made_whole:
+        rationality += f", after make-whole payments to {made_whole} of them"
+    return Section(
+        heading="Payments between neighbours",
+        paragraphs=[
+            f"On {summary['focus']}, each site pays its upstream neighbour for the flow on their "
+            f"line. All payments add up to {format_fixed(payments['sum'], 6)} {currency}. "
+            f"{rationality}."
+        ],
+        charts=[charts.plot_payments(summary, network)],
+    )
+
+
+def _attacks(summary: Summary) -> Section:
+    gain = f"attacker gains ({summary['currency']})"
+    tables = []
+    for case, (description, in_paper) in _ATTACK_TEXTS.items():
+        rows = [
+            [
+                item["scheme"],
+                item["outcome"],
+                item["site"],
+                format_fixed(item["attacker_gain"]),
+                format_fixed(item["cost_change_percent"]),
+                item["why"],
+            ]
+            for item in summary["attacks"]
+            if item["case"] == case
+        ]
+        is_paper_day = summary["focus"] == published.FOCUS_DAY
+        tables.append(
+            TextTable(
+                [case.replace("-", " "), "outcome", "site", gain, "cost change (%)", "why"],
+                rows,
+                ["outcome", "site", "why"],
+                f"{description} {in_paper}" if is_paper_day else description,
+            )
+        )
+    return Section(
+        heading="The three attacks against each baseline",
+        paragraphs=[
+            f"Each attack is run on {summary['focus']}. It has succeeded if the attacker is better "
+            "off, and is prevented if the attacker gains nothing. It is contained if the attacker "
+            "is excluded and the others have a plan, and it has stalled the day if nobody has one."
+        ],
+        tables=tables,
+    )
+
+
+def _masks(summary: Summary) -> Section:
+    masking = summary["masking"]
+    text = (
+        f"The mask turns the {len(masking['vector']):,} variables of site {masking['site']} into "
+        f"{len(masking['masked_vector']):,} random combinations, and eliminates its equations. "
+        "Neither the solution nor the eigenvalues look like the original ones."
+    )
+    if summary["focus"] == published.FOCUS_DAY:
+        text += (
+            " In the paper, 1,536 variables become 716. Its problem also has variables for "
+            "generation, heat and the copies of each line, where ours has only the net demand."
+        )
+    return Section(
+        heading="What a mask does", paragraphs=[text], charts=charts.plot_masking(summary)
+    )
+
+
+def _audits(summary: Summary) -> Section:
+    header = ["scheme", "who attacks", "what", "recovered", "how"]
+    rows = [
+        [scheme, row["role"], row["quantity"], f"{row['share_recovered']:.0%}", row["how"]]
+        for scheme in ("masked", "sealed")
+        for row in _secrets_recovered(summary, scheme)
+    ]
+    paragraphs = []
+    for scheme in ("masked", "sealed"):
+        tried = sum(
+            row["scheme"] == scheme and not row["public_by_design"] for row in summary["audits"]
+        )
+        paragraphs.append(
+            f"Under {scheme}, {len(_secrets_recovered(summary, scheme))} of {tried} attacks on the "
+            f"private data of site {summary['masking']['site']} recover any part of it."
+        )
+    return Section(
+        heading="What our audit recovers all the same",
+        paragraphs=[
+            "That a vector looks random does not show that it hides anything. The audit gives each "
+            "role the messages that it has received, and lets it try to reconstruct the site.",
+            *paragraphs,
+        ],
+        tables=[
+            TextTable(
+                list(header),
+                list({tuple(row[:3]): row for row in rows}.values()),
+                ["who attacks", "what", "how"],
+                "An entry is recovered if it is exact to one part in a million. Sealed reveals "
+                "some values by design, such as the total cost; veilgrid audit lists them.",
+            )
+        ],
+    )
+
+
+def _workers(summary: Summary) -> Section:
+    focus = _focus(summary)
+    rows = [
+        [
+            str(entry["workers"]),
+            format_fixed(entry["seconds"], 1),
+            str(entry["iterations"]),
+            format_fixed(entry["seconds"] / max(entry["iterations"], 1), 3),
+        ]
+        for entry in summary["workers"]
+    ]
+    paragraphs = [
+        f"All sites, workers and four validators share this computer's {summary['cores']} cores, "
+        "so more workers than cores gain nothing. The times include masking and the validators' "
+        f"replay. Under sealed, {focus['scenario']} took "
+        f"{format_fixed(focus['schemes']['sealed']['seconds'], 1)} s, also in one process."
+    ]
+    if summary["focus"] == published.FOCUS_DAY:
+        paragraphs.append(
+            "The paper measures 0.55 s an iteration with one worker, and about 0.2 s with five or "
+            "more, for ten sites on separate computers. The hardware differs, so only the shape "
+            "of the curve is comparable."
+        )
+    return Section(
+        heading="Time against the number of workers",
+        paragraphs=paragraphs,
+        tables=[TextTable(["workers", "seconds", "iterations", "seconds an iteration"], rows)],
+        charts=[charts.plot_workers(summary)],
+    )

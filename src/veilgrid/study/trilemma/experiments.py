@@ -1,0 +1,304 @@
+"""Run the experiments of [Sun 2024] on any days, and collect their results as one JSON object.
+
+Every day is planned under each scheme. The attacks, the masks, the audits and the timings use one
+of the days: the paper's 9 November if it is among them, and otherwise the first.
+"""
+
+import math
+import os
+import time
+from collections.abc import Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+import numpy as np
+
+from veilgrid.errors import Finding, InputError, RunAborted
+from veilgrid.grid.day import Day
+from veilgrid.masked.neighbour.bids import mask_site
+from veilgrid.masked.neighbour.scheme import plan_verified
+from veilgrid.plan.day_plan import DayPlan
+from veilgrid.plan.pipeline import plan_day
+from veilgrid.plan.settlement import MICRO
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.secret import Randomness, randomness_of
+from veilgrid.study.attacks.cases import CASES, attack_plan
+from veilgrid.study.leakage.audit import audit
+from veilgrid.study.trilemma import published
+
+DEFAULT_DAY: Final = "six-bus"
+WORKER_COUNTS: Final = (1, 2, 4, 8)
+
+
+class Variant(NamedTuple):
+    """A scheme with one of its ways to agree."""
+
+    scheme: str
+    coordination: str | None = None
+
+    @property
+    def options(self) -> str:
+        """The options of ``veilgrid run`` that select it."""
+        coordination = f" --coordination {self.coordination}" if self.coordination else ""
+        return f"--scheme {self.scheme}{coordination}"
+
+
+VARIANTS: Final = {
+    "alone": Variant("alone"),
+    "central": Variant("central"),
+    "published": Variant("neighbour", "published"),
+    "neighbour": Variant("neighbour", "neighbour"),
+    "masked": Variant("masked", "neighbour"),
+    "sealed": Variant("sealed"),
+}
+"""The plans of every day."""
+
+_LEDGER_VARIANTS: Final = {
+    "ledger": Variant("ledger"),
+    "neighbour-ledger": Variant("neighbour-ledger", "neighbour"),
+}
+"""Further baselines, which are planned only to be attacked."""
+
+_ATTACKED: Final = ("central", "ledger", "neighbour", "neighbour-ledger", "masked", "sealed")
+_AUDITED: Final = ("masked", "sealed")
+
+Report = Callable[[str], None]
+
+
+class _TimedPlan(NamedTuple):
+    plan: DayPlan
+    seconds: float
+
+
+def run_trilemma(scenarios: Sequence[Scenario], seed: int, report: Report) -> dict[str, Any]:
+    """Run the study, and return the JSON object of ``veilgrid study trilemma``.
+
+    ``report`` receives one line before each step.
+
+    Raises
+    ------
+    InputError
+        Two days have one name, their currencies differ, or no site of a day can take a decision.
+    RunAborted
+        A day has no feasible plan.
+    """
+    _check_days(scenarios)
+    randomness = randomness_of(seed)
+    focus = next((item for item in scenarios if item.name == published.FOCUS_DAY), scenarios[0])
+    days = []
+    focus_plans: dict[str, DayPlan] = {}
+    for scenario in scenarios:
+        plans = _plan_variants(scenario, VARIANTS, randomness, report)
+        days.append(_describe_day(scenario, plans))
+        if scenario is focus:
+            focus_plans = {name: timed.plan for name, timed in plans.items()}
+    for name, timed in _plan_variants(focus, _LEDGER_VARIANTS, randomness, report).items():
+        focus_plans[name] = timed.plan
+    masked = focus_plans["masked"]
+    site = _masked_site(masked.day)
+    return {
+        "study": "trilemma",
+        "seed": seed,
+        "currency": focus.currency,
+        "focus": focus.name,
+        "days": days,
+        "residuals": {name: _residuals(focus_plans[name]) for name in ("published", "masked")},
+        "payments": _payments(masked),
+        "attacks": _run_attacks(focus_plans, randomness, report),
+        "masking": _masking(masked, site, randomness),
+        "audits": _run_audits(focus_plans, site, randomness, report),
+        "workers": _time_workers(masked, randomness, report),
+        "cores": os.cpu_count(),
+    }
+
+
+def _check_days(scenarios: Sequence[Scenario]) -> None:
+    findings = []
+    if len({scenario.name for scenario in scenarios}) < len(scenarios):
+        advice = "give each day once, with its own name in scenario.toml"
+        findings.append(Finding("--days", "has two days of the same name", advice))
+    if len({scenario.currency for scenario in scenarios}) > 1:
+        advice = "run one study for each currency"
+        findings.append(Finding("--days", "has days in different currencies", advice))
+    for scenario in scenarios:
+        if not _flexible_members(scenario.day()):
+            problem = "has no flexible device outside the substation"
+            findings.append(Finding(scenario.name, problem, "add a battery or a generator"))
+    if findings:
+        raise InputError(findings)
+
+
+def _flexible_members(day: Day) -> list[int]:
+    return [index for index in day.flexible if index != day.network.tree.root]
+
+
+def _plan_variants(
+    scenario: Scenario, variants: dict[str, Variant], randomness: Randomness, report: Report
+) -> dict[str, _TimedPlan]:
+    plans = {}
+    for name, variant in variants.items():
+        report(f"{scenario.name}: planning with {variant.options}")
+        start_s = time.perf_counter()
+        plan = plan_day(
+            scenario, variant.scheme, randomness=randomness, coordination=variant.coordination
+        )
+        # The paper's averaging may fail where limits bind, which is a result of the study.
+        if plan.settlement is None and name != "published":
+            raise RunAborted(
+                f"{scenario.name} has no plan ({plan.outcome.status}); "
+                f"`veilgrid run` with {variant.options} gives the reason"
+            )
+        plans[name] = _TimedPlan(plan, time.perf_counter() - start_s)
+    return plans
+
+
+def _describe_day(scenario: Scenario, plans: dict[str, _TimedPlan]) -> dict[str, Any]:
+    alone, central, masked = (plans[name].plan for name in ("alone", "central", "masked"))
+    day: dict[str, Any] = {
+        "scenario": scenario.name,
+        "cost_alone": alone.cost,
+        "cost_central": central.cost,
+        "cost": masked.cost,
+        "iterations": masked.iteration_count_total,
+        "schemes": {name: _describe_plan(timed) for name, timed in plans.items()},
+        "paper": None,
+    }
+    if (paper := published.DAYS.get(scenario.name)) is not None:
+        day["paper"] = paper._asdict() | {
+            "regularisation_alone": published.regularisation_cost(scenario, alone),
+            "regularisation_central": published.regularisation_cost(scenario, central),
+            "free_energy": published.free_energy_value(scenario),
+        }
+    return day
+
+
+def _describe_plan(timed: _TimedPlan) -> dict[str, Any]:
+    plan = timed.plan
+    return {
+        "status": str(plan.outcome.status),
+        "cost": plan.cost,
+        "iterations": plan.iteration_count_total,
+        "passed": plan.is_as_wanted,
+        "seconds": timed.seconds,
+    }
+
+
+def _finite(value: float) -> float | None:
+    return float(value) if math.isfinite(value) else None
+
+
+def _residuals(plan: DayPlan) -> dict[str, list[float | None]]:
+    """Return the curves of the first run, before any tightening of limits by the AC power flow."""
+    history = plan.replans[0].history if plan.replans else plan.outcome.history
+    return {
+        "primal": [_finite(entry.primal) for entry in history],
+        "dual": [_finite(entry.dual) for entry in history],
+        "cost": [_finite(entry.cost) for entry in history],
+    }
+
+
+def _payments(plan: DayPlan) -> dict[str, Any]:
+    settlement = plan.settlement
+    if settlement is None:
+        raise RunAborted(f"{plan.day.name} has no settlement")
+    return {
+        "lines": [
+            {"from": line.payer, "to": line.payee, "amount": line.amount / MICRO}
+            for line in settlement.lines
+        ],
+        "sites": [
+            {
+                "site": str(account.site),
+                "cost": account.cost / MICRO,
+                "cost_alone": account.cost_alone / MICRO,
+                "made_whole": account.made_whole / MICRO,
+            }
+            for account in settlement.accounts
+        ],
+        "sum": settlement.total / MICRO,
+        "individually_rational": settlement.is_rational,
+    }
+
+
+def _paper_site(day: Day, name: str) -> int | None:
+    """Return the index of a site that the paper names, or ``None`` on another day."""
+    names = [str(site.name) for site in day.sites]
+    return names.index(name) if day.name == published.FOCUS_DAY and name in names else None
+
+
+def _masked_site(day: Day) -> int:
+    """Return the paper's site, or else the one with the most variables."""
+    largest = max(_flexible_members(day), key=lambda index: len(day.sites[index].linear))
+    site = _paper_site(day, published.MASKED_SITE)
+    return largest if site is None else site
+
+
+def _run_attacks(
+    plans: dict[str, DayPlan], randomness: Randomness, report: Report
+) -> list[dict[str, Any]]:
+    attacks = []
+    for case in CASES:
+        for name in _ATTACKED:
+            plan = plans[name]
+            report(f"{plan.day.name}: attacking {name} with {case}")
+            site = _paper_site(plan.day, published.ATTACKERS[case])
+            result = attack_plan(plan, case, randomness, site)
+            attacks.append(
+                {
+                    "case": case,
+                    "scheme": name,
+                    "outcome": str(result.outcome),
+                    "site": result.site,
+                    "attacker_gain": result.attacker_gain,
+                    "cost_change_percent": result.cost_change_percent,
+                    "culprit": result.culprit,
+                    "why": result.explanation,
+                }
+            )
+    return attacks
+
+
+def _masking(plan: DayPlan, index: int, randomness: Randomness) -> dict[str, Any]:
+    """Return a site's solution and the eigenvalues of its Hessian, with and without a mask."""
+    site, setpoints = plan.day.sites[index], plan.outcome.setpoints[index]
+    masked = mask_site(site, setpoints, randomness.random_bytes(32))
+    vector = np.concatenate([setpoints, site.demand_p(setpoints), site.demand_q(setpoints)])
+    hessian = masked.form.unpenalised_quadratic.toarray()
+    return {
+        "site": str(site.name),
+        "vector": vector.tolist(),
+        "masked_vector": masked.bid.standalone.tolist(),
+        "eigenvalues": np.linalg.eigvalsh(hessian).tolist(),
+        "masked_eigenvalues": np.linalg.eigvalsh(masked.bid.problem.quadratic).tolist(),
+    }
+
+
+def _run_audits(
+    plans: dict[str, DayPlan], site: int, randomness: Randomness, report: Report
+) -> list[dict[str, Any]]:
+    rows = []
+    for name in _AUDITED:
+        report(f"{plans[name].day.name}: auditing {name}")
+        rows += [
+            {
+                "scheme": name,
+                "role": row.role,
+                "quantity": row.quantity,
+                "share_recovered": row.share_recovered,
+                "public_by_design": row.is_public_by_design,
+                "how": row.method,
+            }
+            for row in audit(plans[name], site, randomness).recovered
+        ]
+    return rows
+
+
+def _time_workers(plan: DayPlan, randomness: Randomness, report: Report) -> list[dict[str, Any]]:
+    """Plan the day again within its final limits, with each number of workers."""
+    timings = []
+    for count in WORKER_COUNTS:
+        report(f"{plan.day.name}: timing {count} of {WORKER_COUNTS[-1]} workers")
+        start_s = time.perf_counter()
+        outcome = plan_verified(plan.day, plan.limits, randomness, worker_count=count).coordination
+        seconds = time.perf_counter() - start_s
+        timings.append({"workers": count, "seconds": seconds, "iterations": len(outcome.history)})
+    return timings
