@@ -54,7 +54,7 @@ def trilemma_page(summary: Summary, network: Network) -> StudyPage:
         *_comparison_with_paper(summary),
         _convergence(summary),
         _payments(summary, network),
-        _attacks(summary),
+        *_attacks(summary),
         _masks(summary),
         _audits(summary),
         _workers(summary),
@@ -150,7 +150,7 @@ def _costs(summary: Summary) -> Section:
             TextTable(["day", *schemes], rows, caption=f"Costs in {summary['currency']}. {checks}"),
             TextTable(["scheme", "who plans"], list(_SCHEME_MEANINGS.items()), ["who plans"]),
         ],
-        charts=[charts.plot_savings(summary)],
+        charts=[charts.plot_savings(summary)] if len(rows) > 1 else [],
     )
 
 
@@ -257,9 +257,15 @@ def _payments(summary: Summary, network: Network) -> Section:
     )
 
 
-def _attacks(summary: Summary) -> Section:
+def _attacks(summary: Summary) -> list[Section]:
     gain = f"attacker gains ({summary['currency']})"
-    tables = []
+    header = ["scheme", "outcome", "site", gain, "cost change (%)", "why"]
+    legend = (
+        f"The attacks are run on {summary['focus']}. One has succeeded if the attacker is better "
+        "off, and is prevented if the attacker gains nothing. It is contained if the attacker is "
+        "excluded and the others have a plan, and it has stalled the day if nobody has one."
+    )
+    sections: list[Section] = []
     for case, (description, in_paper) in _ATTACK_TEXTS.items():
         rows = [
             [
@@ -273,24 +279,18 @@ def _attacks(summary: Summary) -> Section:
             for item in summary["attacks"]
             if item["case"] == case
         ]
-        is_paper_day = summary["focus"] == published.FOCUS_DAY
-        tables.append(
-            TextTable(
-                [case.replace("-", " "), "outcome", "site", gain, "cost change (%)", "why"],
-                rows,
-                ["outcome", "site", "why"],
-                f"{description} {in_paper}" if is_paper_day else description,
+        paragraphs = [description]
+        if summary["focus"] == published.FOCUS_DAY:
+            paragraphs.append(in_paper)
+        caption = "" if sections else legend
+        sections.append(
+            Section(
+                heading=f"Attack {len(sections) + 1}: a {case.replace('-', ' ')}",
+                paragraphs=paragraphs,
+                tables=[TextTable(header, rows, ["outcome", "site", "why"], caption)],
             )
         )
-    return Section(
-        heading="The three attacks against each baseline",
-        paragraphs=[
-            f"Each attack is run on {summary['focus']}. It has succeeded if the attacker is better "
-            "off, and is prevented if the attacker gains nothing. It is contained if the attacker "
-            "is excluded and the others have a plan, and it has stalled the day if nobody has one."
-        ],
-        tables=tables,
-    )
+    return sections
 
 
 def _masks(summary: Summary) -> Section:
@@ -298,7 +298,8 @@ def _masks(summary: Summary) -> Section:
     text = (
         f"The mask turns the {len(masking['vector']):,} variables of site {masking['site']} into "
         f"{len(masking['masked_vector']):,} random combinations, and eliminates its equations. "
-        "Neither the solution nor the eigenvalues look like the original ones."
+        "Neither the solution nor the eigenvalues look like the original ones. The Hessian "
+        "includes an ADMM penalty of one on the net demand."
     )
     if summary["focus"] == published.FOCUS_DAY:
         text += (
@@ -324,7 +325,7 @@ def _audits(summary: Summary) -> Section:
         )
         paragraphs.append(
             f"Under {scheme}, {len(_secrets_recovered(summary, scheme))} of {tried} attacks on the "
-            f"private data of site {summary['masking']['site']} recover any part of it."
+            f"private data of site {summary['masking']['site']} recover at least a part of it."
         )
     return Section(
         heading="What our audit recovers all the same",

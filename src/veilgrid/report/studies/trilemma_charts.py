@@ -18,7 +18,7 @@ Summary = Mapping[str, Any]
 
 
 def plot_savings(summary: Summary) -> Chart:
-    """Plot each scheme's saving against the stand-alone baseline, by day."""
+    """Plot each scheme's saving against the stand-alone baseline, for several days."""
     days = summary["days"]
     names = [day["scenario"] for day in days]
     series = []
@@ -44,7 +44,7 @@ def plot_residuals(summary: Summary) -> list[Chart]:
         ("dual", "The dual residual measures how much an iteration still changes."),
     ):
         series = [
-            Series(label, range(1, len(values) + 1), np.array(values, dtype=np.float64))
+            Series(label, range(1, len(values) + 1), _positive(values))
             for name, label in _CURVES.items()
             if (values := summary["residuals"][name][key])
         ]
@@ -60,6 +60,11 @@ def plot_residuals(summary: Summary) -> list[Chart]:
             )
         )
     return charts
+
+
+def _positive(values: list[float | None]) -> list[float]:
+    """Return values for a logarithmic axis, with gaps where an iteration has no residual."""
+    return [value or np.nan for value in values]
 
 
 def plot_payments(summary: Summary, network: Network) -> Chart:

@@ -106,7 +106,7 @@ def run_trilemma(scenarios: Sequence[Scenario], seed: int, report: Report) -> di
         "attacks": _run_attacks(focus_plans, randomness, report),
         "masking": _masking(masked, site, randomness),
         "audits": _run_audits(focus_plans, site, randomness, report),
-        "workers": _time_workers(masked, randomness, report),
+        "workers": _time_workers(masked, seed, report),
         "cores": os.cpu_count(),
     }
 
@@ -258,17 +258,22 @@ def _run_attacks(
 
 
 def _masking(plan: DayPlan, index: int, randomness: Randomness) -> dict[str, Any]:
-    """Return a site's solution and the eigenvalues of its Hessian, with and without a mask."""
+    """Return a site's solution and the eigenvalues of its Hessian, with and without a mask.
+
+    The Hessian includes an ADMM penalty of one on the net demand, since a battery alone has none.
+    """
     site, setpoints = plan.day.sites[index], plan.outcome.setpoints[index]
     masked = mask_site(site, setpoints, randomness.random_bytes(32))
     vector = np.concatenate([setpoints, site.demand_p(setpoints), site.demand_q(setpoints)])
-    hessian = masked.form.unpenalised_quadratic.toarray()
+    hessian = masked.form.problem.quadratic.toarray()
+    rows = masked.bid.rows.matrix
+    masked_hessian = masked.bid.problem.quadratic + rows.T @ rows
     return {
         "site": str(site.name),
         "vector": vector.tolist(),
         "masked_vector": masked.bid.standalone.tolist(),
         "eigenvalues": np.linalg.eigvalsh(hessian).tolist(),
-        "masked_eigenvalues": np.linalg.eigvalsh(masked.bid.problem.quadratic).tolist(),
+        "masked_eigenvalues": np.linalg.eigvalsh(masked_hessian).tolist(),
     }
 
 
@@ -292,11 +297,12 @@ def _run_audits(
     return rows
 
 
-def _time_workers(plan: DayPlan, randomness: Randomness, report: Report) -> list[dict[str, Any]]:
-    """Plan the day again within its final limits, with each number of workers."""
+def _time_workers(plan: DayPlan, seed: int, report: Report) -> list[dict[str, Any]]:
+    """Plan the day again within its final limits, with each number of workers and one seed."""
     timings = []
     for count in WORKER_COUNTS:
-        report(f"{plan.day.name}: timing {count} of {WORKER_COUNTS[-1]} workers")
+        report(f"{plan.day.name}: timing a masked day with {count} worker(s)")
+        randomness = randomness_of(seed)
         start_s = time.perf_counter()
         outcome = plan_verified(plan.day, plan.limits, randomness, worker_count=count).coordination
         seconds = time.perf_counter() - start_s
