@@ -12,6 +12,7 @@ from nacl.exceptions import CryptoError
 from nacl.public import PrivateKey, PublicKey, SealedBox
 
 from veilgrid.billing import protocol
+from veilgrid.billing.addresses import ISSUER
 from veilgrid.billing.archive import changed_terms
 from veilgrid.billing.protocol import Proof
 from veilgrid.billing.statements import Bill
@@ -21,6 +22,7 @@ from veilgrid.deploy.service.billing.bill_messages import (
     BillDelivery,
     BillIndex,
     BillInput,
+    BillJob,
     BillReceipt,
     BillRequest,
     BillSlot,
@@ -42,7 +44,7 @@ from veilgrid.deploy.service.billing.slots import (
 )
 from veilgrid.deploy.service.process import Context
 from veilgrid.deploy.state import BILLS_COLLECTED, BILLS_SENT
-from veilgrid.errors import VeilgridError
+from veilgrid.errors import VeilgridError, invariant
 from veilgrid.machine import Effect, NodeId, Send
 from veilgrid.mpc.inputs.client import submit
 from veilgrid.signature import derive_decryption_key, derive_encryption_key, verify
@@ -74,6 +76,17 @@ def readings_digest(state: SlotState, readings: Mapping[str, MeterSeries]) -> by
     """Return a digest that changes whenever a submitted number does."""
     terms = state.job.terms
     return digest_of({k: protocol.input_values(terms, v).tobytes() for k, v in readings.items()})
+
+
+def _check_note(job: BillJob, recipient: str, note: Note) -> None:
+    """Refuse a note that would tell a site process about another's members [security 2.5]."""
+    members = job.members_of(recipient)
+    invariant(
+        note.meters.keys() <= {*job.connections_of(*members)}
+        and note.addresses.keys() <= {ISSUER, *members}
+        and note.earlier.keys() <= {*members},
+        "a note concerns only the members of its recipient",
+    )
 
 
 class BillingClient(BillingService):
@@ -239,6 +252,9 @@ class BillingClient(BillingService):
             )
             for connection, series in draft.readings.items()
         )
+        for node, note in draft.notes.items():
+            if node != self.me:
+                _check_note(job, node, note)
         notes = {
             node: SealedBox(PublicKey(derive_encryption_key(key))).encrypt(
                 msgspec.msgpack.encode(note)
