@@ -37,6 +37,7 @@ from veilgrid.study.community.folder import (
     write_process,
 )
 from veilgrid.study.community.homes import Home, Homes
+from veilgrid.study.community.insider import Insider, lie_to_log
 from veilgrid.study.community.planner import ClearPlanner, ClearPorts
 from veilgrid.study.community.process import Process, SparseController
 from veilgrid.study.community.recording import Recording
@@ -82,6 +83,8 @@ class Community:
 
     Attributes
     ----------
+    insider
+        The process that is corrupt throughout, if any. Set it before time passes.
     violations
         The broken invariants so far, each with its time.
     digest
@@ -108,6 +111,7 @@ class Community:
         self.planner = ClearPlanner(recording, self.now_s, setup.has_control)
         self.planner.results = folder / "plans" if setup.render else None
         self.processes: dict[NodeId, Process] = {}
+        self.insider: Insider | None = None
         self.violations: list[str] = []
         self.digest = hashlib.blake2b(digest_size=16)
         self.observers: list[Callable[[Process], object]] = []
@@ -225,6 +229,10 @@ class Community:
         context = open_context(
             settings, process.clock, process.connected, process.status, randomness
         )
+        if self.insider is not None and self.insider.node == process.node:
+            lie_to_log(context.log, self.insider.alter_operation)
+            if controller is not None:
+                controller.alter_offer = self.insider.alter_offer
         ports, render = ClearPorts(self.planner, settings, on_plan), self.setup.render
         archive: BillStore = process.bills
         if render is not None:

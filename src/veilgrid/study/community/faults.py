@@ -146,15 +146,15 @@ def corrupt(effects: list[Effect], style: float, rng: random.Random) -> list[Eff
         if not isinstance(effect, Send) or rng.random() >= rate:
             result.append(effect)
         elif style >= 1 / 3:
-            result.append(Send(effect.to, _altered(effect.message, rng)))
+            result.append(Send(effect.to, altered(effect.message, rng)))
     return result
 
 
-def _altered(value: Any, rng: random.Random) -> Any:
+def altered(value: Any, rng: random.Random) -> Any:
     """Return a message in which one number or one byte is different."""
     if isinstance(value, msgspec.Struct) and value.__struct_fields__:
         name = rng.choice(value.__struct_fields__)
-        return msgspec.structs.replace(value, **{name: _altered(getattr(value, name), rng)})
+        return msgspec.structs.replace(value, **{name: altered(getattr(value, name), rng)})
     if isinstance(value, bool):
         return not value
     if isinstance(value, int | float):
@@ -165,5 +165,5 @@ def _altered(value: Any, rng: random.Random) -> Any:
         return bytes(changed)
     if type(value) in (tuple, list) and value:
         index = rng.randrange(len(value))
-        return type(value)([*value[:index], _altered(value[index], rng), *value[index + 1 :]])
+        return type(value)([*value[:index], altered(value[index], rng), *value[index + 1 :]])
     return value

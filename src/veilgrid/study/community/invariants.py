@@ -1,11 +1,12 @@
 """The invariants of a simulated community. Each check reports to `Community.report`."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from datetime import date, timedelta
 from typing import Any, Final
 
 import numpy as np
 import pandas as pd
+from msgspec.structs import replace
 
 from veilgrid.billing.run import bill
 from veilgrid.billing.statements import Bill
@@ -43,7 +44,9 @@ class Invariants(Checker):
         self._results: dict[Slot, tuple[float, ...]] = {}
 
     def is_disturbed(self, node: str, start_s: float, end_s: float) -> bool:
-        """Return whether a fault affects a process within a span of time."""
+        """Return whether a process is corrupt, or a fault affects it within a span of time."""
+        if (insider := self._community.insider) is not None and insider.node == node:
+            return True
         return any(fault.touches(node, start_s, end_s) for fault in self._faults)
 
     def sent(self, sender: NodeId, to: NodeId, message: Any, frame: bytes) -> None:  # noqa: ARG002
@@ -81,6 +84,18 @@ class Invariants(Checker):
             state = machine.context.log.state if machine else LogState(())
             if (state.members, state.decisions) != (self.log.members, self.log.decisions):
                 self._community.report(f"{party} lacks a part of the log")
+
+    def check_authority(self, admitted: Collection[str], leavers: Collection[str]) -> None:
+        """Check that the log has no members, ends, keys, addresses or rules but the agreed ones."""
+        log, report = self.log, self._community.report
+        for node, member in log.members.items():
+            if member.first_day and node not in admitted:
+                report(f"{node} is a member without enough approvals")
+            if (member.end_day and node not in leavers) or member.new_keys:
+                report(f"{node} has lost its membership or its key")
+        rules = {replace(item.charter.log_settings, network_fee="") for item in log.charters}
+        if log.moves or len(rules) > 1:
+            report("an address or a rule has changed without a quorum")
 
     def check_plan(self, day: date) -> bool:
         """Return whether a day has one joint plan, which all undisturbed members have stored."""
@@ -179,6 +194,10 @@ class Invariants(Checker):
             f"{key} [{rules.currency}/MWh]": np.concatenate([getattr(s, key) for s in scenarios])
             for key in ("buy", "sell")
         }
+        if community.insider is not None and community.insider.node == OPERATOR:
+            # Only the operator can read the source of buying prices, so they are its word.
+            stated = 1e3 * np.array(final.terms.buy)
+            tariff[f"buy [{rules.currency}/MWh]"][-len(stated) :] = stated
         expected = bill(
             pd.DataFrame(readings, times),
             pd.DataFrame(tariff, times),

@@ -92,6 +92,8 @@ class SparseController(Controller):
     ----------
     is_live
         Whether it makes offers at present.
+    alter_offer
+        For a corrupt member, returns what it offers instead.
     has_control, has_envelopes
         Whether it follows the plan of a run at all, and whether it asks for its envelopes.
     on_commands
@@ -99,6 +101,7 @@ class SparseController(Controller):
     """
 
     is_live = False
+    alter_offer: Callable[[Floats], Floats] | None = None
     has_control: Callable[[str], bool]
     has_envelopes: Callable[[str], bool]
     on_commands: Callable[[], object]
@@ -109,7 +112,10 @@ class SparseController(Controller):
 
     def offer_mw(self) -> Floats | None:
         """Return the members' offers while it is live."""
-        return super().offer_mw() if self.is_live else None
+        offer_mw = super().offer_mw() if self.is_live else None
+        if offer_mw is not None and self.alter_offer is not None:
+            return self.alter_offer(offer_mw)
+        return offer_mw
 
     def plans_without_envelopes(self) -> tuple[str, ...]:
         """Return the selected plans whose envelopes still lack this process's input."""

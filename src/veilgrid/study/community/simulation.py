@@ -29,18 +29,20 @@ from veilgrid.study.community.folder import (
     process_entry,
     site_node,
 )
+from veilgrid.study.community.insider import Insider, Role
 from veilgrid.study.community.invariants import Invariants
 from veilgrid.study.community.process import Process
 from veilgrid.study.community.recording import Recording
 
 _SIGNAL_PERIOD_S: Final = 900
 _SLOTS_A_DAY: Final = 4
-"""Each party is on standby in one of four slots, so that a corrupt one cannot spoil them all."""
+"""A corrupt party can spoil three signals, but not a fourth."""
 _CONTROL_EVERY_DAYS: Final = 6
 """Runs of two weeks and more have live control only this often, since it is the costliest part."""
 _DENSE_EVERY_DAYS, _DENSE_SLOTS = 60, 12
 _BILLING_WAIT_HOURS: Final = 6
 _VIOLATIONS_MAX: Final = 20
+_INVENTIONS_A_DAY: Final = 8
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -77,10 +79,14 @@ def simulate_community(
     day_count: int,
     seed: int,
     on_day: Callable[[], object] = bool,
+    corrupt: Role | None = None,
 ) -> SimulatedCommunity:
-    """Simulate a community for some days, and then without faults until its last bill is due."""
+    """Simulate a community for some days, and then without faults until its last bill is due.
+
+    With ``corrupt``, one process of that role is an `Insider`.
+    """
     with tempfile.TemporaryDirectory(prefix="veilgrid-") as folder, quiet_processes():
-        return Simulation(Path(folder), recording, day_count, seed).run(on_day)
+        return Simulation(Path(folder), recording, day_count, seed, corrupt).run(on_day)
 
 
 @contextmanager
@@ -98,7 +104,14 @@ def quiet_processes() -> Iterator[None]:
 class Simulation:
     """Schedules the meters, the signals, the faults, the changes and the checks of a run."""
 
-    def __init__(self, folder: Path, recording: Recording, day_count: int, seed: int) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        recording: Recording,
+        day_count: int,
+        seed: int,
+        corrupt: Role | None = None,
+    ) -> None:
         self._recording, self._rng = recording, random.Random(seed)  # noqa: S311
         self._days = [recording.first_day + timedelta(number) for number in range(day_count)]
         homes = self._rng.sample(recording.homes, len(recording.homes))
@@ -133,11 +146,26 @@ class Simulation:
             PARTIES,
             [OPERATOR, VACANT_SITE, *map(site_node, founders)],
         )
+        if corrupt is not None:
+            self._corrupt(corrupt, [site_node(bus) for bus in founders if bus not in self._leavers])
         self.invariants = Invariants(community, self.faults)
         community.world.watch(self.invariants)
         community.observers.append(self.invariants.observe)
         self._days_planned, self._active = 0, list[Fault]()
         self._injected = Counter[str]()
+
+    def _corrupt(self, role: Role, members: list[NodeId]) -> None:
+        """Choose the insider. It takes the place of the other faults of its role."""
+        peers = {"member": members, "party": list(PARTIES), "operator": [OPERATOR]}[role]
+        self.community.insider = Insider(self._rng.choice(peers), self.community.seed)
+        self.faults = [
+            f for f in self.faults if f.kind == "blackout" or set(f.nodes).isdisjoint(peers)
+        ]
+
+    def _invent_operation(self, insider: Insider) -> None:
+        if self.invariants.log.is_founded:
+            operation = insider.invent_operation(self.invariants.log)
+            self.community.post(NodeId(insider.node), operation)
 
     def run(self, on_day: Callable[[], object]) -> SimulatedCommunity:
         """Run all days, and check the bills of the periods that have ended."""
@@ -161,6 +189,8 @@ class Simulation:
         except Livelock:
             community.report("the processes exchange messages without end")
         bills = community.processes[OPERATOR].bills
+        if community.insider is not None:
+            self._injected["signed_lie"] = community.insider.lie_count
         return SimulatedCommunity(
             seed=community.seed,
             digest=community.digest.hexdigest(),
@@ -183,6 +213,8 @@ class Simulation:
     def _check_end(self, end: date) -> list[Period]:
         """Check what must hold once all faults are over; return the periods that are billed."""
         self.invariants.check_log()
+        joiners, leavers = ([*map(site_node, buses)] for buses in (self._joiners, self._leavers))
+        self.invariants.check_authority(joiners, leavers)
         if len(self._changes()) < 2 * len(self._joiners) + 1:
             self.community.report(f"of the requested changes, the log has only {self._changes()}")
         periods, first = list[Period](), self._days[0] - timedelta(1)
@@ -215,6 +247,11 @@ class Simulation:
         community.at(time_s(3.0), self._prune)
         if day not in self._days:
             return
+        if (insider := community.insider) is not None:
+            for _ in range(_INVENTIONS_A_DAY):
+                community.at(
+                    time_s(24 * self._rng.random()), partial(self._invent_operation, insider)
+                )
         if self._rng.random() < 0.05:  # The plan has to estimate the next day's prices.
             community.planner.late_prices_s[day + timedelta(1)] = time_s(20.0)
         community.at(time_s(_BILLING_WAIT_HOURS), partial(self._check_day, day))
