@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from prometheus_client import generate_latest
 
 from tests.support.community_log import LocalLog
-from tests.support.sum_services import FixedInputs, SumServices, offer_mw, signer_of
+from tests.support.sum_services import FixedInputs, SumServices, no_bills, offer_mw, signer_of
 from tests.support.vtn import running_vtn
 from veilgrid.control.clearing import BUY_POSITION, CURVE_LENGTH
 from veilgrid.control.flexibility.availability import Availability
@@ -124,12 +124,12 @@ class Street(SumServices):
             )
             if node == "operator":
                 server = self.inputs_path and OpenAdrServer(self.inputs_path)
-                machine = operator_machine(context, None, poll_openadr=server)
+                machine = operator_machine(context, no_bills(), poll_openadr=server)
             elif node in self.parties:
                 machine = party_machine(context)
             else:
                 self.inputs[node] = Site(self.inputs[node].demand_kw, clock)
-                machine = site_machine(context, None, self.inputs[node])
+                machine = site_machine(context, no_bills(), self.inputs[node])
             self.machines[node] = machine
             self._schedule(node, TimerFired(START), 0.0)
 

@@ -34,6 +34,8 @@ from veilgrid.machine import START, Received, Send, SetTimer, TimerFired
 from veilgrid.runtime.codec import Codec
 from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.signature import Signer
+from veilgrid.study.community.faults import FaultyDisk
+from veilgrid.study.community.process import MemoryBills
 
 DAY = date(2026, 10, 5)
 INTERVALS = 24
@@ -54,6 +56,11 @@ def offer_mw(demand_kw: float, flexible_kw: float = 20.0) -> np.ndarray:
     """Return an offer that rises evenly around a demand."""
     curve = demand_kw + np.linspace(-flexible_kw, flexible_kw, CURVE_LENGTH)
     return np.append(curve, demand_kw) / 1e3
+
+
+def no_bills() -> MemoryBills:
+    """Return an empty archive, for tests in which no period ends."""
+    return MemoryBills(FaultyDisk(lambda: 0.0))
 
 
 class FixedInputs:
@@ -192,11 +199,11 @@ class SumServices:
                 status=ServiceStatus(),
             )
             if node == "operator":
-                self.machines[node] = operator_machine(context, None)
+                self.machines[node] = operator_machine(context, no_bills())
             elif node in self.parties:
                 self.machines[node] = party_machine(context)
             else:
-                self.machines[node] = site_machine(context, None, self.inputs[node])
+                self.machines[node] = site_machine(context, no_bills(), self.inputs[node])
             self._schedule(node, TimerFired(START), 0.0)
 
     def run(self, seconds: float) -> None:
