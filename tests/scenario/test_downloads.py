@@ -110,6 +110,14 @@ METERS = {
     + "".join(
         f"0{d}.05.2026;{h + 1};{LOAD_KW[h] * (d == 4):.4f}\n" for d in (3, 4) for h in range(24)
     ),
+    "identifiers and unknown words": "Tunnus;Alkuaika;Yksikkö;Määrä\n"
+    + rows("643000000000000001;{t:%F %R};kWh;{e:.4f}", LOAD_KW),
+    "a home with a battery": "time,Load [kW],PV [kW],Battery charge [kW],Xa [kW]\n"
+    + rows("{t:%F %R},{v:.4f},1,2,{t.hour}", LOAD_KW),
+    "a row for each day": "day,"
+    + ",".join(f"{hour:02}:00" for hour in range(24))
+    + f"\n{DAY},"
+    + ",".join(f"{kwh:.4f} kWh" for kwh in LOAD_KW),
     "register": "time,Import kWh,Export kWh\n"
     + "".join(
         f"{time:%F %R},{9000 + total:.4f},17\n"
@@ -123,6 +131,17 @@ METERS = {
 @pytest.mark.parametrize("kind", METERS)
 def test_meter_exports_give_the_load(kind: str) -> None:
     np.testing.assert_allclose(load_kw(meter(METERS[kind])), LOAD_KW, rtol=1e-6)
+
+
+@pytest.mark.parametrize(
+    "names",
+    [("Huber Export GmbH", "ben"), ("Energy Club", "Power Plant Bar"), ("usage_anna", "usage_ben")],
+)
+def test_keywords_in_the_names_of_members_make_no_export(names: tuple[str, str]) -> None:
+    text = f"time,{','.join(names)}\n" + rows("{t:%F %R},{v:.4f},1{v:.4f}", LOAD_KW)
+    scenario = read(load_p_kw__csv=text)
+    np.testing.assert_allclose(load_kw(scenario, names[0]), LOAD_KW)
+    np.testing.assert_allclose(load_kw(scenario, names[1]), 10 + LOAD_KW)
 
 
 def test_each_member_may_have_a_download_of_its_own() -> None:

@@ -25,6 +25,7 @@ from veilgrid.scenario.files.time_series import (
     read_loads,
     read_tariff,
 )
+from veilgrid.scenario.metered.exports import convert_exports
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.plausibility import check_plausible
 from veilgrid.scenario.settings import FILE as SETTINGS_FILE
@@ -72,11 +73,13 @@ def read_files(
     The fields of a Scenario, or ``None`` if there is an error; and all errors and warnings.
     """
     draft = _start_draft(files, own_buses, best_effort=best_effort)
+    metered = convert_exports(draft, files, only_load=True)
+    metered.apply(draft)
     scenario_fields, horizon, count = _read_tables(draft), draft.horizon, draft.priced_intervals
     if scenario_fields or horizon is None or "interval_count" in draft.settings:
         return scenario_fields, draft.diagnostics
     if count >= SHORTENED_FRACTION_MIN * horizon.interval_count:
-        shorter = _start_draft(files, own_buses, best_effort=best_effort)
+        shorter = metered.apply(_start_draft(files, own_buses, best_effort=best_effort))
         shorter.horizon = replace(horizon, interval_count=count)
         if scenario_fields := _read_tables(shorter):
             end, full_count = horizon.local_time(count), horizon.interval_count

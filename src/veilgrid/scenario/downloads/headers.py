@@ -24,9 +24,6 @@ IMPORT: Final = re.compile(
     r"import|bezug|afname|offtake|pr[ée]l[èe]vement|purchased|from grid|\bactive energy|"
     r"ele[ck]tricit|delivered|\b1 8 \d"
 )
-GENERIC: Final = re.compile(
-    r"\b(value|valeur|wert|waarde|volume|menge|state|power|leistung|energy|energie|[km]?wh?)\b"
-)
 AUXILIARY: Final = re.compile(
     r"\b(gas|water|costs?|kosten|price|preis|voltage|current|temp|temperature|status|quality|"
     r"min v|max [vw]|reactive|capacitief|inductief|capacitive|inductive|frequency|ean|serial|"
@@ -40,7 +37,6 @@ AUCTION: Final = re.compile(r"sequence|auction|auktion")
 NO_CONSUMPTION: Final = re.compile(
     r"geen verbruik|no consumption|pas de consommation|kein verbrauch", re.IGNORECASE
 )
-TARIFF_REGISTER: Final = re.compile(r"\b(tariff?|[tl][123]|ht|nt|dal|piek|day|night|phase)\b")
 OTHER_COMMODITIES: Final = frozenset({"gas", "water", "wasser"})
 PERIOD_ENERGY: Final = "watt_hours_period"
 """Forecast.Solar's energy of the period that ends at the given time."""

@@ -18,6 +18,8 @@ from veilgrid.scenario.downloads import headers
 from veilgrid.scenario.downloads.raw_table import RawTable
 from veilgrid.scenario.downloads.sources import TARIFF_FILE
 from veilgrid.scenario.downloads.time_columns import split_words
+from veilgrid.scenario.meters.labels import names_quantity, parse_label
+from veilgrid.scenario.meters.layouts import GENERIC
 from veilgrid.tables.cells import NumberedRow
 from veilgrid.tables.diagnostics import format_names, quote_text, suggest_name
 from veilgrid.tables.reader import TOTALS_LABEL, parse_quantity
@@ -108,20 +110,17 @@ def member_names(raw_table: RawTable) -> list[str] | None:
     for position in _distinguishing_columns(raw_table, rows):
         if headers.IDENTIFIER.search(split_words(raw_table.header[position])):
             return list(dict.fromkeys(filter(None, raw_table.cells(rows, position))))
-    words = [split_words(label) for label in labels.values()]
-    is_export = any(headers.FEED_IN.search(text) for text in words)
     data_labels = [label for label in labels.values() if not headers.is_auxiliary(label)]
-    if is_export and headers.load_columns(labels):
-        return None
-    quantities = (headers.CONSUMPTION, headers.IMPORT, headers.GENERIC, headers.PRODUCTION)
     stems = [stem_and_unit(label)[0] for label in data_labels if not TOTALS_LABEL.fullmatch(label)]
-    is_quantity = [any(form.search(split_words(stem)) for form in quantities) for stem in stems]
-    selected_positions = headers.load_columns(labels)
-    has_registers = all(
-        headers.TARIFF_REGISTER.search(split_words(labels[position]))
-        for position in selected_positions
+    parsed = [parse_label(label, GENERIC) for label in data_labels]
+    has_quantity = any(label.is_pure or names_quantity(label.text) for label in parsed)
+    selected = [parse_label(labels[position], GENERIC) for position in headers.load_columns(labels)]
+    is_one_load = len(selected) == 1 or all(label.part for label in selected)
+    is_export = any(label.role == "export" for label in parsed)
+    has_names = any(
+        label.name and not (label.role or names_quantity(label.text)) for label in parsed
     )
-    if all(is_quantity) and selected_positions and (len(selected_positions) == 1 or has_registers):
+    if selected and has_quantity and (is_export or (is_one_load and not has_names)):
         return None
     return list(dict.fromkeys(stems))
 

@@ -4,7 +4,6 @@ A prepared table, with interval values under the names of members or devices, ne
 Any other file is replaced by such a table, in which a member's column is its net demand.
 """
 
-import json
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -22,11 +21,12 @@ from veilgrid.scenario.downloads.sources import SourceOptions
 from veilgrid.scenario.meters.doubts import find_in_and_out
 from veilgrid.scenario.meters.labels import parse_label, split_unit
 from veilgrid.scenario.meters.model import Meter, MeterData, MeterOptions, UnclearFlow
-from veilgrid.scenario.meters.reader import read_meters
+from veilgrid.scenario.meters.reader import is_export, read_meters
 from veilgrid.scenario.meters.settings import SETTINGS_FILE
 from veilgrid.scenario.meters.shapes import Grid, read_grids, reject_unsupported
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.tables.aliases import DEVICE_SYNONYMS
+from veilgrid.tables.cells import decompress
 from veilgrid.tables.diagnostics import Diagnostics
 from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.reader import Table, csv_text
@@ -64,8 +64,12 @@ class MeteredTables:
         return draft
 
 
-def convert_exports(draft: PartialScenario, files: Mapping[str, bytes]) -> MeteredTables:
+def convert_exports(
+    draft: PartialScenario, files: Mapping[str, bytes], *, only_load: bool = False
+) -> MeteredTables:
     """Read the files of loads and generation that are not prepared tables.
+
+    With ``only_load``, as for planning a day, an export gives its load, and plants are devices.
 
     Raises
     ------
@@ -74,7 +78,8 @@ def convert_exports(draft: PartialScenario, files: Mapping[str, bytes]) -> Meter
     """
     tables = MeteredTables()
     settings = [InputFile(name, files[name]) for name in files if name == SETTINGS_FILE]
-    for table in (LOAD_FILE, FORECAST_FILE) if draft.horizon else ():
+    measured = (LOAD_FILE,) if only_load else (LOAD_FILE, FORECAST_FILE)
+    for table in measured if draft.horizon else ():
         for index, source in enumerate(draft.sources.get(table, [SourceOptions()])):
             file = draft.downloads.get(source.file) if source.file else draft.files.get(table)
             if (
@@ -87,8 +92,9 @@ def convert_exports(draft: PartialScenario, files: Mapping[str, bytes]) -> Meter
             ):
                 continue
             file = replace(file, unit=draft.series_unit(file, "MW"))
+            converter = _Converter(draft, table, source, file, settings)
             try:
-                if converted := _Converter(draft, table, source, file, settings).convert(tables):
+                if converted := (converter.load if only_load else converter.convert)(tables):
                     tables.replacements[table, index] = converted
             except InputError as error:
                 raise ScenarioError(error.findings) from None
@@ -139,7 +145,8 @@ class _Converter:
         if grid is None or headers is None or self._is_prepared_power(grid):
             return None
         try:
-            data = self._read(headers, diagnostics)
+            options = self._options(headers)
+            data = read_meters([self.file, *self.settings], options, diagnostics)
         except InputError as error:
             has_directions = any(isinstance(finding, UnclearFlow) for finding in error.findings)
             buses = {*map(fold_name, self._cells_of("buses.csv", "bus"))}
@@ -182,6 +189,46 @@ class _Converter:
         )
         return source, InputFile(self.file.name, series_csv(data.horizon, series, "kWh").encode())
 
+    def load(self, tables: MeteredTables) -> tuple[SourceOptions, InputFile] | None:
+        """Return the load of an export as a prepared table; ``None`` for any other file."""
+        grid = None if self.source.columns else self._first_rows()
+        if grid is None or len(grid.rows) < 2:
+            return None
+        names = [*self._cells_of("buses.csv", "bus"), *self._cells_of("devices.csv", "bus")]
+        if {*map(fold_name, names)} & {fold_name(split_unit(h).text) for h in grid.header[1:]}:
+            return None
+        options = replace(self._options({}), names=names, only_load=True, estimates_gaps=False)
+        if not is_export(grid, options, self.settings):
+            return None
+        diagnostics = Diagnostics()
+        try:
+            data = read_meters([self.file, *self.settings], options, diagnostics)
+        except InputError as error:
+            # Its columns may be members, and an error counts only on the planned day.
+            tables.diagnostics.warnings += [f for f in error.findings if isinstance(f, UnclearFlow)]
+            return None
+        if not self._covers_horizon(data) and any(
+            "register" in m.reading for m in data.meters.values()
+        ):
+            return None  # The error then says that a register needs a reading at the end.
+        series = {}
+        for meter in data.meters.values():
+            name = self._member_of(meter, data)
+            tables.diagnostics.add_warning(meter.location(), f"is read as {name}")
+            series[name] = meter.net_kwh if meter.directions == ("net",) else meter.import_kwh
+            if meter.directions == ("export",):
+                tables.diagnostics.add_warning(meter.location(), "is feed-in, which is no load")
+        tables.diagnostics.warnings += diagnostics.warnings
+        source = SourceOptions(time="time", cumulative=False, missing=self.source.missing)
+        text = series_csv(data.horizon, series, "kWh")
+        # A time without any reading is a gap, to which the setting for missing rows applies.
+        text = "".join(row for row in text.splitlines(True) if row.partition(",")[2].strip(",\n"))
+        return source, InputFile(self.file.name, text.encode())
+
+    def _covers_horizon(self, data: MeterData) -> bool:
+        own, day = data.horizon, self.draft.horizon or data.horizon
+        return own.local_time(own.interval_count) >= day.local_time(day.interval_count)
+
     def _is_plain(self, meter: Meter) -> bool:
         """Return whether a meter is one column of a prepared table, named after its member."""
         if split_unit(meter.locations[1]).text in self._cells_of("buses.csv", "bus"):
@@ -198,8 +245,8 @@ class _Converter:
         return [itemgetter(*columns)(row.cells) for row in rows.rows] if rows else []
 
     def _first_rows(self) -> Grid | None:
-        data = self.file.data
-        if not (is_workbook(data) or is_legacy_workbook(data) or data[:1] in b"\x1f\xff\xfe[{"):
+        data = decompress(self.file.name, self.file.data, Diagnostics()) or b""
+        if not (is_workbook(data) or is_legacy_workbook(data) or data[:1] in b"\xff\xfe[{"):
             data = data[: data.find(b"\n", _HEAD_BYTES) + 1 or None]
         with suppress(InputError):
             return read_grids(replace(self.file, data=data), Diagnostics())[0]
@@ -225,17 +272,16 @@ class _Converter:
             headers[entry] = matches[0]
         return headers
 
-    def _read(self, headers: Mapping[str, str], diagnostics: Diagnostics) -> MeterData:
+    def _options(self, headers: Mapping[str, str]) -> MeterOptions:
         source, horizon = self.source, self.draft.horizon
-        keys = {"unit": source.unit, "time_zone": source.time_zone, "ignore": list(source.ignore)}
-        lines = [f"{key} = {json.dumps(value)}" for key, value in keys.items() if value]
-        if source.cumulative is not None:
-            lines.append(f"cumulative = {json.dumps(source.cumulative)}")
-        if headers:
-            entries = ", ".join(f'{json.dumps(header)} = "net"' for header in {*headers.values()})
-            lines.append(f"columns = {{ {entries} }}")
-        section = InputFile(SETTINGS_FILE, "\n".join(["[[meter]]", *lines]).encode())
-        options = MeterOptions(
+        settings = {
+            "unit": source.unit,
+            "time_zone": source.time_zone,
+            "ignore": source.ignore,
+            "cumulative": source.cumulative,
+            "columns": dict.fromkeys(headers.values(), "net"),
+        }
+        return MeterOptions(
             zone=(horizon.time_zone or f"UTC{horizon.start[-6:]}") if horizon else "",
             direction="net",
             names=[split_unit(header).text for header in headers.values()],
@@ -243,9 +289,9 @@ class _Converter:
             minutes_max=720,
             allows_gaps=True,
             allows_mixed_registers=True,
+            settings=settings,
             tries_settings=False,
         )
-        return read_meters([self.file, section, *self.settings], options, diagnostics)
 
     def _member_of(self, meter: Meter, data: MeterData) -> str:
         """Name the member of an export: after its file if the table has several sources."""

@@ -283,6 +283,13 @@ class TableReader:
             label = replace(label, is_register=False)
         elif len(known):
             register = _find_register(own[known], axis, known)
+            # The load of a planned day may be a made-up ramp.
+            if (
+                register
+                and self._context.options.only_load
+                and not registers.is_unmistakable(own[known])
+            ):
+                register = None
             label = replace(label, is_register=label.is_register or bool(self._settings.cumulative))
         return _Candidate(position, label, axis, own, register, group.cell)
 

@@ -326,7 +326,9 @@ class Columns:
         self, series: Sequence[Profile], positions: dict[Profile, int]
     ) -> dict[Profile, Label]:
         """Return the roles of one meter's series, or raise the question about them."""
-        home = Home(series, is_own_file=self._around.is_own_file)
+        home = Home(
+            series, is_own_file=self._around.is_own_file, only_load=self._context.options.only_load
+        )
         if self._settings.direction and len(home.labels) == 1:
             home.doubtful.clear()
         roles = (

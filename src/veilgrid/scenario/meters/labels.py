@@ -152,7 +152,7 @@ class Label:
     @property
     def is_pure(self) -> bool:
         """Whether the table of words has every word of the header, so that it is nobody's name."""
-        words = _OTHER_QUANTITY.sub(" ", split_words(self.text)).split()
+        words = _OTHER_QUANTITY.sub(" ", split_words(self.text.replace("kW", "kw"))).split()
         is_known = (_is_known(word) or _QUALIFIER.fullmatch(word) for word in words)
         return all(is_known) or bool(_DESCRIPTIVE.fullmatch(split_words(self.text)))
 

@@ -78,6 +78,10 @@ class MeterOptions:
     other_files
         The names in a folder whose files come and go, and are read one at a time. They can make
         ``export`` in a file's name a direction; otherwise that word is ambiguous.
+    only_load
+        True if an export's total consumption, or else its import, is all that the caller needs.
+    settings
+        Keys of ``meters.toml`` for all files, over which that file takes precedence.
     tries_settings
         False if the caller needs no tried setting with an error, which takes further readings.
     """
@@ -96,6 +100,8 @@ class MeterOptions:
     allows_mixed_registers: bool = False
     estimates_gaps: bool = True
     other_files: Sequence[str] = ()
+    only_load: bool = False
+    settings: Mapping[str, Any] = field(default_factory=dict)
     tries_settings: bool = True
 
 

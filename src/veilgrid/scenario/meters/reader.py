@@ -2,7 +2,7 @@
 
 import gc
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import date, tzinfo
 from functools import partial
@@ -31,7 +31,7 @@ from veilgrid.scenario.meters.model import DIRECTIONS, MeterData, MeterOptions, 
 from veilgrid.scenario.meters.naming import group_by_meter
 from veilgrid.scenario.meters.questions import Section, UnclearInput, questions_of, try_proposals
 from veilgrid.scenario.meters.settings import read_sections, settings_of
-from veilgrid.scenario.meters.shapes import read_grids
+from veilgrid.scenario.meters.shapes import Grid, read_grids
 from veilgrid.tables.diagnostics import Diagnostics, merge_repeated_findings
 
 
@@ -70,6 +70,16 @@ def read_meters(
         raise
 
 
+def is_export(grid: Grid, options: MeterOptions, settings: Sequence[InputFile]) -> bool:
+    """Return whether a table, or its beginning, has dated rows and quantities for headers."""
+    context = Context(options=options, diagnostics=Diagnostics())
+    sections = [section for file in settings for section in read_sections(file, Diagnostics())]
+    own = settings_of([options.settings, *sections], grid.file, grid.header)
+    with suppress(InputError):  # The survey is made before any question is asked.
+        TableReader(grid, "", own, context).channels()
+    return grid.file in context.headers and not context.headers[grid.file].is_table
+
+
 def _read_with(
     sources: "MeterSource | Sequence[MeterSource]",
     options: MeterOptions,
@@ -93,7 +103,7 @@ def _read_with(
     sections = [section for file in files.settings for section in read_sections(file, own)]
     _raise_errors(own)
     try:
-        channels = _read_files(files, [*sections, *answers], context)
+        channels = _read_files(files, [dict(options.settings), *sections, *answers], context)
         if options.is_zone_assumed and period.contradicts_zone(context, channels):
             options = replace(options, zone="", is_zone_assumed=False)
             return _read_with(sources, options, days, horizon, diagnostics, answers)
@@ -133,6 +143,8 @@ def _assemble(
     by_meter = group_by_meter(channels, context)
     if options.other_files:
         by_meter = check_directions(by_meter, options.other_files, own)
+    if options.only_load:
+        by_meter = {name: _load_channels(group) for name, group in by_meter.items()}
     check_balances(by_meter, options, own)
     _raise_errors(own)
     if horizon is None:
@@ -162,6 +174,13 @@ def _assemble(
         warn_of_unusual_size(list(meters.values()), source, horizon.hours, own)
     is_zone_known = all(context.file_zones.values()) and not context.is_zone_inferred
     return MeterData(horizon=horizon, meters=meters, is_zone_known=is_zone_known, source=source)
+
+
+def _load_channels(channels: list[Channel]) -> list[Channel]:
+    for role in ("consumption", "import"):
+        if chosen := [channel for channel in channels if channel.label.role == role]:
+            return chosen
+    return channels
 
 
 @contextmanager

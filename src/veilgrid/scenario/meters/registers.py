@@ -67,6 +67,13 @@ def find_register(values: Floats, walls: Floats) -> RegisterKind | None:
     return _find_net_register(values, hours)
 
 
+def is_unmistakable(values: Floats) -> bool:
+    """Return whether a register's readings are far above its steps, or restart several times."""
+    changes = np.diff(np.abs(values))
+    is_high = np.abs(values).max() > 50 * np.median(np.abs(changes[changes != 0]))
+    return bool(is_high or np.count_nonzero(changes < 0) > 2)
+
+
 def _find_net_register(values: Floats, hours: float) -> RegisterKind | None:
     """Recognise a series that moves steadily, and only by a small fraction of its value."""
     signs = np.sign(np.diff(values))

@@ -31,16 +31,18 @@ class Home:
         The columns whose role the user has to state.
     """
 
-    def __init__(self, columns: Sequence[Profile], *, is_own_file: bool) -> None:
+    def __init__(self, columns: Sequence[Profile], *, is_own_file: bool, only_load: bool) -> None:
         self.labels: dict[Profile, Label] = {}
         for column in columns:
             role = _role_by_header(column)
             if role != "ignore":
                 self.labels[column] = replace(column.label, name="", role=role)
         self._prefer_declared()
+        if only_load:
+            self._keep_stated_load()
         if 1 < len(self.labels) <= _COLUMNS_MAX:
-            self._drop_repeats()
             self._drop_idle_plant()
+            self._drop_repeats()
             self._check_words()
             self._balances = find_balances(list(self.labels))
             self._find_grid_columns()
@@ -97,6 +99,15 @@ class Home:
             [c for c in self._having(*declared) if not (c.label.is_declared or c.label.part)]
         )
 
+    def _keep_stated_load(self) -> None:
+        """Leave out all but the consumption, or else the import, if a header states either."""
+        for role in ("consumption", "import"):
+            stated = self._having(role)
+            stated = [column for column in stated if not _is_worded(column)] or stated
+            if len(stated) == 1 or (stated and not any(map(_is_worded, stated))):
+                self._drop([column for column in self.labels if column not in stated])
+                return
+
     def _drop_repeats(self) -> None:
         """Leave out columns with unknown words that are idle, or repeat another's energy."""
         for column in sorted(self.labels, key=lambda c: not c.label.is_power):
@@ -115,13 +126,13 @@ class Home:
     def _drop_idle_plant(self) -> None:
         """Leave out a plain column that equals the consumption, because nothing is generated."""
         plain, plants = self._having(""), self._having("generation")
-        drawn = self._having("import", "consumption")
-        if len(plain) != 1 or not all(c.is_idle for c in (*plants, *self._having("export"))):
+        drawn = self._having("import", "consumption") or plain
+        if len(drawn) != 1 or not all(c.is_idle for c in (*plants, *self._having("export"))):
             return
-        if len(drawn) == 1 and np.array_equal(plain[0].kwh, drawn[0].kwh):
-            self._drop([*plain, *plants])
-        elif not drawn:
-            self._drop(plants)
+        others = [column for column in self._having("", _OPEN) if column is not drawn[0]]
+        twins = [column for column in others if np.array_equal(column.kwh, drawn[0].kwh)]
+        if twins or drawn is plain:
+            self._drop([*twins, *plants])
 
     def _check_words(self) -> None:
         """Distrust a known word among unknown ones if another column claims the same role."""

@@ -89,8 +89,8 @@ def _by_layout(columns: Sequence[Profile], around: Surroundings) -> bool | None:
     names = {split_words(name) for name in _owners(energies)}
     if any({*name.split()} <= stem for name in names):  # The file is named after a column.
         return True
-    if len(names) > 1 and all(c.label.name and labels.role_of(c.label.text) for c in energies):
-        return None  # Each header has a name and a direction, as in "anna import, mill export".
+    if _has_marked_names(energies):
+        return None
     has_bare_role = any(
         column.label.role and labels.is_nameless(column.label) and not column.label.is_declared
         for column in energies
@@ -123,6 +123,8 @@ def _by_values(columns: Sequence[Profile], around: Surroundings) -> bool | None:
 def _by_words(columns: Sequence[Profile], around: Surroundings) -> bool | None:
     """Break the tie: an export has a word for a quantity in most of its headers."""
     energies = [column for column in _energies(columns) if not column.label.identifier]
+    if _has_marked_names(energies) and not around.is_own_file:
+        return True
     energies += [c for c in columns if c.label.role == "ignore" and labels.battery_role(c.header)]
     count = sum(
         not label.name or labels.names_quantity(label.text) or labels.is_plant(label.text)
@@ -142,6 +144,12 @@ def _energies(columns: Sequence[Profile]) -> list[Profile]:
 
 def _owners(columns: Sequence[Profile]) -> set[str]:
     return {column.label.name for column in columns if not column.label.identifier} - {""}
+
+
+def _has_marked_names(columns: Sequence[Profile]) -> bool:
+    """Return whether each header has a direction and a name: ``anna import, mill export``."""
+    is_marked = (not labels.is_nameless(c.label) and labels.role_of(c.label.text) for c in columns)
+    return len(_owners(columns)) > 1 and all(is_marked)
 
 
 def _has_one_owner(columns: Sequence[Profile]) -> bool:
