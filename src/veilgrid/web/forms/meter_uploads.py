@@ -102,14 +102,13 @@ class MeterUploads:
         is_known = re.fullmatch("[0-9a-f]{32}", fields["batch"]) and batch.is_dir()
         try:
             question = self._store_batch(batch, outcome) if is_known else None
-            if question is None or outcome.asked is None:
+            asked = outcome.asked
+            if question is None or asked is None:
                 outcome.problems.append(Finding("", "No file waits for an answer any more."))
             elif fields.get("action") == "discard":
                 shutil.rmtree(batch)
                 outcome = Outcome(["The files that waited for answers are not stored."])
-            elif fields.get("file") != outcome.asked.file or not (
-                answers := _answers(question, fields)
-            ):
+            elif fields.get("file") != asked.file or not (answers := _answers(question, fields)):
                 outcome.problems.append(Finding("", "Answer every question."))
             else:
                 append_settings(batch / SETTINGS_FILE, format_sections([question.section(answers)]))
