@@ -81,6 +81,9 @@ class RoundContext:
     upstream
         For a regional committee: the main committee's result for the interval of that round, if
         this party has received it.
+    notice
+        A public input from outside, such as a call on a fleet. Each party has verified its origin,
+        and they compare it before anything is opened.
     """
 
     session: bytes = b""
@@ -90,6 +93,7 @@ class RoundContext:
     state: Mapping[str, Any] = field(default_factory=dict)
     retained: bytes = field(default=b"", repr=False)
     upstream: Mapping[str, Any] = field(default_factory=dict)
+    notice: bytes = b""
 
 
 class Query(Protocol):

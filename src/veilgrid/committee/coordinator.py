@@ -26,6 +26,7 @@ from veilgrid.committee.config import QueryConfig
 from veilgrid.committee.dp_budget import DayBudget, recent_charges
 from veilgrid.committee.held_readings import HeldReadings
 from veilgrid.committee.messages import (
+    CallRequested,
     CoordinatorRecord,
     HeldReadingsExpired,
     IntervalEnded,
@@ -82,6 +83,7 @@ _WINDOW_TIMER: Final = "window"
 ROUND_WINDOWS: Final = 2
 """Duration of a round without failures, as a multiple of its window for readings."""
 _ROUNDS_RETAINED: Final = 4
+_FLEET_CALLS_MAX: Final = 16
 _EARLIER_INTERVAL_TASK: Final = -1
 """Task name for rounds of earlier intervals, whose failures do not count against this one."""
 
@@ -98,6 +100,8 @@ class _Round:
         By source, the additively masked input in its message, which identifies a duplicate.
     response
         The reply to the sources, once the round has ended.
+    fleet_call
+        The dispatcher's request on which the round decides.
     """
 
     call: RoundCall
@@ -109,6 +113,7 @@ class _Round:
     corrections: dict[str, bytes] = field(default_factory=dict)
     party_results: dict[str, PartyResult] = field(default_factory=dict)
     response: wire.CoordinatorResponse | None = None
+    fleet_call: CallRequested | None = None
     is_open: bool = False
     is_closed: bool = False
 
@@ -151,6 +156,7 @@ class CommitteeCoordinator:
         self._tickets: dict[tuple[tuple[int, ...], str], int] = {}
         self._budget = DayBudget(config.query, records)
         self._last_result = b""
+        self._fleet_calls: list[CallRequested] = []
         for record in records:
             match record:
                 case RoundCalled():
@@ -188,6 +194,8 @@ class CommitteeCoordinator:
                 sender == self.me
             ):
                 return self._on_reading(ticket, reading)
+            case Received(sender, CallRequested() as request) if sender == self.me:
+                return self._on_fleet_call(request)
             case Received(sender, message) if sender in self._config.mpc_parameters.parties:
                 return self._on_message(
                     self._config.mpc_parameters.parties.index(sender) + 1, event, message
@@ -351,7 +359,9 @@ class CommitteeCoordinator:
             self._held.begin_round(session, tuple(call.members), self._time_s)
         retained = [*self._rounds.items(), (call.number, round_)]
         self._rounds = dict(retained[-_ROUNDS_RETAINED:])
-        round_time = RoundTime(call.number, self._time_s, self._last_result)
+        round_.fleet_call = next(iter(self._fleet_calls), None)
+        signed_call = None if round_.fleet_call is None else round_.fleet_call.call
+        round_time = RoundTime(call.number, self._time_s, self._last_result, signed_call)
         return [Send(name, round_time) for name in mpc_parameters.parties]
 
     def _on_concluded(self, report: RoundReport) -> list[Effect]:
@@ -379,6 +389,24 @@ class CommitteeCoordinator:
     def _is_behind(self, number: int) -> bool:
         """Return whether an interval ended during a round, and held readings can still serve it."""
         return self._held is not None and self._rounds[number].time_s < self._time_s
+
+    # -- calls on a fleet -------------------------------------------------------------------------
+
+    def _on_fleet_call(self, request: CallRequested) -> list[Effect]:
+        """Queue a dispatcher's call; each round decides on one."""
+        if len(self._fleet_calls) >= _FLEET_CALLS_MAX:
+            return [_respond(request.ticket, "", "busy", "too many calls wait for a round")]
+        self._fleet_calls.append(request)
+        return []
+
+    def _answer_fleet_call(
+        self, round_: _Round, response: wire.CoordinatorResponse
+    ) -> list[Effect]:
+        request = round_.fleet_call
+        if request is None or request not in self._fleet_calls:
+            return []
+        self._fleet_calls.remove(request)
+        return [Decide(SourceResponse(request.ticket, "", response))]
 
     # -- sources ----------------------------------------------------------------------------------
 
@@ -602,11 +630,13 @@ class CommitteeCoordinator:
         retained: list[Effect] = []
         if self._config.query.state_keys:  # Parties reject older results, so this one is persisted.
             self._last_result, retained = line, [Persist(published)]
+        response = self._result_response(line, signed.result, matching)
         return [
             *retained,
             *(Send(name, published) for name in self._config.mpc_parameters.parties),
             Decide(published),
-            self._finish_round(round_, self._result_response(line, signed.result, matching)),
+            self._finish_round(round_, response),
+            *self._answer_fleet_call(round_, response),
         ]
 
     def _result_response(

@@ -18,6 +18,7 @@ from veilgrid.config import load
 FORMAT: Final = 1
 CAPACITY: Final = "capacity"
 MARKET: Final = "market"
+COORDINATOR: Final = "coordinator"
 
 NAME: Final = re.compile("[A-Za-z0-9][A-Za-z0-9_-]{0,39}")
 """The name of a query or a region."""
@@ -96,6 +97,11 @@ class QueryDefinition(msgspec.Struct, frozen=True, kw_only=True):
         For ``capacity``: the names and probabilities of the common-shock scenarios.
     step
         For ``capacity``: a value in kW of which all capacities are multiples.
+    duration_s
+        For ``capacity``: the time for which it must last. It makes the fleet a virtual power plant.
+    dispatcher, learning_rate
+        With ``duration_s``: the process that may call on the fleet, by default the coordinator, and
+        the weight of the latest call in a battery's reliability.
     price_lower, price_upper, price_step
         For ``market``: the price range and the tick size.
     rule
@@ -129,6 +135,9 @@ class QueryDefinition(msgspec.Struct, frozen=True, kw_only=True):
     scenarios: tuple[str, ...] = ()
     chances: tuple[float, ...] = ()
     step: float | None = None
+    duration_s: int | None = None
+    dispatcher: str = ""
+    learning_rate: float | None = None
     price_lower: float | None = None
     price_upper: float | None = None
     price_step: float | None = None

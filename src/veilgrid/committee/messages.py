@@ -12,6 +12,7 @@ from veilgrid.committee.state import StateUpdated
 from veilgrid.mpc.inputs.registered_keys import Registration
 from veilgrid.mpc.session import messages
 from veilgrid.mpc.session.coordinator import RoundCalled, RoundConcluded
+from veilgrid.source.calls import SignedCall
 from veilgrid.source.messages import (
     CoordinatorResponse,
     Enrolment,
@@ -21,18 +22,21 @@ from veilgrid.source.messages import (
 )
 
 
-class RoundTime(msgspec.Struct, frozen=True, tag="Moment"):
+class RoundTime(msgspec.Struct, frozen=True, omit_defaults=True, tag="Moment"):
     """The coordinator's announcement of a round's interval, sent before it starts the round.
 
     Attributes
     ----------
     last_result
-        If the committee tracks reputations: the last result, as it was published.
+        If the query has a state: the last result, as it was published.
+    call
+        For a virtual power plant: the dispatcher's call on which the round decides.
     """
 
     number: int
     time_s: int
     last_result: bytes = msgspec.field(default=b"", name="last")
+    call: SignedCall | None = None
 
 
 class LivenessCheck(msgspec.Struct, frozen=True, tag="Asked"):
@@ -144,6 +148,13 @@ class SourceRequest(msgspec.Struct, frozen=True):
 
     ticket: int
     message: JoinRequest | Reading
+
+
+class CallRequested(msgspec.Struct, frozen=True):
+    """A dispatcher's call; the reply carries the same ticket and the result that decides on it."""
+
+    ticket: int
+    call: SignedCall
 
 
 class RoundOpened(msgspec.Struct, frozen=True):

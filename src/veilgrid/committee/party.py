@@ -15,6 +15,7 @@ readings are valid, and its result gives the reason under ``withheld``.
 
 import json
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 import msgspec
@@ -36,6 +37,7 @@ from veilgrid.committee.messages import (
     RoundTime,
     SourceKeys,
 )
+from veilgrid.committee.signed_calls import verified_request
 from veilgrid.committee.state import PartyGroup, QueryState, StateUpdated
 from veilgrid.errors import invariant
 from veilgrid.machine import Decide, Effect, Event, NodeId, Persist, Received, Send
@@ -338,11 +340,15 @@ class CommitteeParty:
     def _create_program(self, mailbox: Mailbox) -> Program:
         number = self._round_number
         time_s = self._time_s(number)
-        self._context = self._state.context(mailbox.session, number, time_s, self._group)
+        round_time = self._round_times.get(number)
+        call = None if round_time is None else round_time.call
+        notice = verified_request(self._config, self._verify_keys, call)
+        context = self._state.context(mailbox.session, number, time_s, self._group)
+        self._context = replace(context, notice=notice)
         self._entered_group = self._group
         program = build_program(self._config.query.next_round(self._context), mailbox)
-        # The coordinator could give each party another time or state.
-        public = msgspec.msgpack.encode((time_s, self._state.round_number))
+        # The coordinator could give each party another time, state or call.
+        public = msgspec.msgpack.encode((time_s, self._state.round_number, notice))
         if not self._config.query.state_keys:
             return program
 

@@ -117,7 +117,26 @@ class OrderEncoding(msgspec.Struct, frozen=True):
         return self.scale * (1 if self.weight_scale is msgspec.UNSET else self.weight_scale)
 
 
-Encoding = ReadingEncoding | OrderEncoding
+class BatteryEncoding(msgspec.Struct, frozen=True):
+    """How a battery's report to a virtual power plant is encoded [analytics 5.6].
+
+    Attributes
+    ----------
+    scale
+        Fixed-point units per kW.
+    duration_s
+        The time for which an offer must be sustained.
+    up, down
+        For each direction, the bit weights of each number of ``source.calls.REPORT_PARTS``.
+    """
+
+    scale: float
+    duration_s: int
+    up: tuple[tuple[int, ...], ...]
+    down: tuple[tuple[int, ...], ...]
+
+
+Encoding = ReadingEncoding | OrderEncoding | BatteryEncoding
 
 
 class RoundAnnouncement(msgspec.Struct, frozen=True):
@@ -152,8 +171,8 @@ class RoundOffer(msgspec.Struct, frozen=True, omit_defaults=True):
     ----------
     closes_in_s, every_s
         The time until the round stops accepting readings, and the interval between rounds.
-    form, order
-        The encoding of a reading or of a market order; exactly one is set.
+    form, order, battery
+        The encoding of a reading, a market order or a battery's report; exactly one is set.
     hold_s
         How long a reading stays valid unless it is replaced; 0 means one round.
     poll_interval_s
@@ -167,6 +186,7 @@ class RoundOffer(msgspec.Struct, frozen=True, omit_defaults=True):
     order: OrderEncoding | None = None
     hold_s: int = 0
     poll_interval_s: int = msgspec.field(default=0, name="ask_s")
+    battery: BatteryEncoding | None = None
 
 
 class Enrolment(msgspec.Struct, frozen=True):

@@ -27,6 +27,7 @@ from veilgrid.errors import ConfigError, Finding, HandshakeFailed, SetupError, U
 from veilgrid.secret import Secret
 from veilgrid.signature import Signer
 from veilgrid.source import messages as wire
+from veilgrid.source.battery import BatteryReport
 from veilgrid.source.bit_proof import append_proof
 from veilgrid.source.https import REQUEST_TIMEOUT_S, CoordinatorConnection
 from veilgrid.source.key_file import KeyFile, RegisteredKeys
@@ -36,6 +37,7 @@ from veilgrid.source.sharing import (
     decode_award,
     encode_order,
     encode_reading,
+    encode_report,
     register,
     submission_of,
 )
@@ -100,6 +102,9 @@ class RegionalShares:
     """The input of a regional committee's party: field elements of 16 bytes each."""
 
     elements: bytes = field(repr=False)
+
+
+SourceInput = float | Order | BatteryReport | RegionalShares
 
 
 def read_invitation(path: Path) -> wire.Invitation:
@@ -271,10 +276,8 @@ class Sender:
             time.sleep(min(_RETRY_DELAY_S, max(deadline - time.monotonic(), 0.0)))
         raise Unreachable(f"{reason} within {wait_s:g} s; is the committee running?")
 
-    def send(
-        self, offer: wire.RoundOffer, reading: float | Order | RegionalShares
-    ) -> Result | None:
-        """Send a reading, or a market order, in the offered round.
+    def send(self, offer: wire.RoundOffer, reading: SourceInput) -> Result | None:
+        """Send a reading, a market order or a battery's report in the offered round.
 
         The result is None if it has to be sent again in the next round.
 
@@ -382,7 +385,7 @@ class Sender:
             response.signed_result,
             wire.RESULT_DOMAIN if response.signed_result else SUMMARY_DOMAIN,
         )
-        result, signers = _decode_signed(line or response.summary, domain, invitation.parties)
+        result, signers = decode_signed(line or response.summary, domain, invitation.parties)
         not_signed = f"the response is not signed by more than {invitation.degree} parties"
         if len(signers) <= invitation.degree:
             return Result(number, False, not_signed)
@@ -413,7 +416,7 @@ class Sender:
         """Return the keys for a round's parties, registering them on first use."""
         invitation, announcement = self.invitation, offer.announcement
         members, degree = announcement.members, announcement.degree
-        encoding = offer.form or offer.order
+        encoding = offer.form or offer.order or offer.battery
         scope = wire.scope_of(self._committee, members, degree, encoding)
         registered = self._keys.registered(scope)
         if registered is not None:
@@ -476,7 +479,7 @@ class Sender:
 
 
 @lru_cache(maxsize=8)
-def _decode_signed(
+def decode_signed(
     line: str, domain: str, parties: tuple[wire.PartyKey, ...]
 ) -> tuple[Mapping[str, Any], list[str]]:
     """Decode a result or summary and list its valid signers; all sources here share the cache."""
@@ -488,7 +491,7 @@ def _decode_signed(
     return json.loads(bytes(signed.result)), wire.signers_of(signed, keys, domain)
 
 
-def encode_input(offer: wire.RoundOffer, value: float | Order | RegionalShares) -> list[int]:
+def encode_input(offer: wire.RoundOffer, value: SourceInput) -> list[int]:
     """Return the elements of a message, with a proof if the parties have no honest majority.
 
     Raises
@@ -510,11 +513,15 @@ def encode_input(offer: wire.RoundOffer, value: float | Order | RegionalShares) 
     return append_proof(elements, secrets.randbelow(PRIME), PRIME)
 
 
-def _encode_value(offer: wire.RoundOffer, value: float | Order) -> list[int]:
-    """Encode a reading or an order, whichever the round expects."""
+def _encode_value(offer: wire.RoundOffer, value: float | Order | BatteryReport) -> list[int]:
+    """Encode a reading, an order or a battery's report, whichever the round expects."""
+    if offer.battery is not None and isinstance(value, BatteryReport):
+        return encode_report(offer.battery, value.up, value.down)
     if offer.order is not None and isinstance(value, Order):
         return encode_order(offer.order, value.quantity, value.price)
-    if offer.form is None or isinstance(value, Order):
+    if offer.form is None or isinstance(value, Order | BatteryReport):
         expected = "an order" if offer.order else "a reading"
+        if offer.battery is not None:
+            expected = "a battery's report"
         raise ConfigError([Finding("the query", f"expects {expected}", f"send {expected}")])
     return encode_reading(offer.form, value)

@@ -24,6 +24,7 @@ from nacl.public import PublicKey, SealedBox
 from veilgrid.secret import Randomness, SystemRandomness
 from veilgrid.signature import SupportsSigning
 from veilgrid.source.messages import (
+    BatteryEncoding,
     NoiseEncoding,
     OrderEncoding,
     ReadingEncoding,
@@ -83,6 +84,12 @@ def _encode_value(encoding: ReadingEncoding, value: int) -> list[int]:
     if min(widths) < max(widths):
         elements += _bits(encoding.offsets, widths[bin_index] - 1 - offset)
     return elements
+
+
+def encode_report(encoding: BatteryEncoding, up: Sequence[int], down: Sequence[int]) -> list[int]:
+    """Encode the numbers of a battery's report as field elements."""
+    parts = zip((*encoding.up, *encoding.down), (*up, *down), strict=True)
+    return [bit for weights, number in parts for bit in _bits(weights, number)]
 
 
 def encode_order(encoding: OrderEncoding, quantity: float, price: float) -> list[int]:

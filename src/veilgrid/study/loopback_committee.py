@@ -18,11 +18,11 @@ from typing import IO, Any, Final, Self
 
 import msgspec
 
-from veilgrid.committee.definition import MultiQueryFile, SingleQueryFile
+from veilgrid.committee.definition import COORDINATOR, MultiQueryFile, SingleQueryFile
 from veilgrid.committee.server.invitations import INVITATION_SUFFIX, INVITATIONS_FOLDER
 from veilgrid.committee.server.node import RESULTS_FOLDER
 from veilgrid.committee.server.results_log import decode_result_line
-from veilgrid.committee.server.scaffold import COORDINATOR, CommitteePlan, create_committee
+from veilgrid.committee.server.scaffold import CommitteePlan, create_committee
 from veilgrid.committee.server.verify_results import check_lines
 from veilgrid.deploy.folder_files import entry_text, node_text
 from veilgrid.deploy.settings import (
@@ -44,7 +44,7 @@ from veilgrid.source.sender import Sender, read_invitation
 RESULT_TIMEOUT_S: Final = 600.0
 """The default wait for a result, which allows for compiling the kernels on first use."""
 
-_PORTS: Final = range(10_000, 20_000)
+_PORTS: Final = range(5_000, 9_900)
 _PORT_ATTEMPTS: Final = 100
 _POLL_S: Final = 0.02
 _JOIN_TIMEOUT_S: Final = 10.0

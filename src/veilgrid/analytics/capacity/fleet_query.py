@@ -33,6 +33,10 @@ from veilgrid.source.messages import ReadingEncoding
 
 GROUP_SIZE_MIN: Final = 5
 """Minimum number of devices in a small fleet that share their failure probabilities."""
+GROUPING_WARNING: Final = (
+    f"failure probabilities shared by fewer than {GROUP_SIZE_MIN} devices are raised to those of "
+    "similar devices, so that no device can be identified by them"
+)
 _BIN_WIDTH: Final = 2**14
 """Width of a uniform bin in fixed-point units."""
 _SIGNIFICANT_DIGITS: Final = 9
@@ -108,11 +112,7 @@ class FleetCapacity(CapacityQuery):
                 "somebody who knows the devices may be able to guess their owners"
             )
         if (failure_model.failure != fleet.failure_model.failure).any():
-            self.warnings.append(
-                "failure probabilities shared by fewer than "
-                f"{GROUP_SIZE_MIN} devices are raised to "
-                "those of similar devices, so that no device can be identified by them"
-            )
+            self.warnings.append(GROUPING_WARNING)
 
     def encoding(self, row: int) -> ReadingEncoding:
         """Return the encoding of a device's capacity."""
@@ -153,18 +153,22 @@ def group_failure_probabilities(failure_model: FailureModel) -> FailureModel:
     For a small fleet, the device counts per size and failure probability are revealed, so a device
     with a unique probability could be identified.
     """
-    failure = failure_model.failure
-    order = np.lexsort(failure[::-1])
-    changes = np.any(np.diff(failure[:, order], axis=1) != 0, axis=0)
+    return FailureModel(failure_model.weights, raise_to_groups(failure_model.failure))
+
+
+def raise_to_groups(table: Floats) -> Floats:
+    """Raise a table (property, device) until at least :data:`GROUP_SIZE_MIN` columns are equal."""
+    order = np.lexsort(table[::-1])
+    changes = np.any(np.diff(table[:, order], axis=1) != 0, axis=0)
     starts = [0]
     for index in np.flatnonzero(changes) + 1:
         if index - starts[-1] >= GROUP_SIZE_MIN and len(order) - index >= GROUP_SIZE_MIN:
             starts.append(int(index))
-    shared = np.empty_like(failure)
+    shared = np.empty_like(table)
     for start, end in pairwise([*starts, len(order)]):
         rows = order[start:end]
-        shared[:, rows] = failure[:, rows].max(axis=1, keepdims=True)
-    return FailureModel(failure_model.weights, shared)
+        shared[:, rows] = table[:, rows].max(axis=1, keepdims=True)
+    return shared
 
 
 def _choose_edges(fleet: Fleet, *, is_exact: bool) -> tuple[float, Integers]:

@@ -14,7 +14,7 @@ from typing import Final
 
 import numpy as np
 from scipy.interpolate import PchipInterpolator
-from scipy.special import ndtr, ndtri
+from scipy.special import betainc, ndtr, ndtri
 from scipy.stats import binom
 
 from veilgrid.coordination.deterministic_float import round_to_32_bits
@@ -31,6 +31,7 @@ BOUND_FACTORS: Final = np.array([0.25, 0.5, 0.7, 0.85, 1.0, 1.25, 1.7, 4.0])
 
 POINT_MAX: Final = 200.0
 _RELATIVE_SD_MIN: Final = 1e-4
+_BETA_EPSILON: Final = 1e-9
 _QUADRATURE_POINTS: Final = 4000
 _BISECTIONS: Final = 34
 """Quantiles are found to 6e-11 of the installed capacity."""
@@ -328,6 +329,28 @@ def _merge_atoms(support: Floats, mass: Floats) -> tuple[Floats, Floats]:
     units, indices = np.unique(np.rint(flat / scale), return_inverse=True)
     merged = np.bincount(indices.reshape(-1), mass.reshape(-1), len(units))
     return units * scale, np.asarray(merged, np.float64)
+
+
+def beta_quantile(
+    moments: Moments, total: float, weights: Floats, shortfall_probability: float
+) -> float:
+    """Return the quantile if only two moments are known of a sum between 0 and ``total``.
+
+    Each scenario is modelled by the beta distribution with these moments. Unlike a normal one, it
+    has the long lower tail of a fleet whose devices rarely fail.
+    """
+    if total <= 0:
+        return 0.0
+    mean = np.clip(moments.mean / total, _BETA_EPSILON, 1.0 - _BETA_EPSILON)
+    largest_variance = mean * (1.0 - mean)
+    variance = np.maximum(moments.variance / total**2, _BETA_EPSILON * largest_variance)
+    concentration = np.maximum(largest_variance / variance - 1.0, _BETA_EPSILON)
+    shapes = (mean * concentration)[:, None], ((1.0 - mean) * concentration)[:, None]
+
+    def cdf(x: Floats) -> Floats:
+        return np.asarray(weights @ betainc(*shapes, np.minimum(x, 1.0)))
+
+    return total * float(_quantiles(cdf, np.array([shortfall_probability]), 1.0, 0.0)[0])
 
 
 def normal_quantile(moments: Moments, weights: Floats, shortfall_probability: float) -> float:

@@ -37,6 +37,8 @@ _KEYS_BY_OPTION: Final = {
     "hold": "hold_s",  # How long a reading stays valid in later intervals.
     "learn": "learns",  # Whether sources are weighted by their reputation.
     "on-request": "on_request",
+    "duration": "duration_s",
+    "learning-rate": "learning_rate",
     "price-lower": "price_lower",
     "price-upper": "price_upper",
     "price-step": "price_step",

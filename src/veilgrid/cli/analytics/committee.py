@@ -18,6 +18,7 @@ import click
 from veilgrid.analytics.aggregate.query import FUNCTIONS
 from veilgrid.analytics.market.auction import TRADE_REDUCTION, UNIFORM_PRICE
 from veilgrid.analytics.reputation.weights import TIERS
+from veilgrid.cli.analytics._committee_call import call
 from veilgrid.cli.analytics._committee_options import build_committee_file, read_sources
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.committee.definition import CAPACITY, MARKET, SourceEntry, split_queries
@@ -48,6 +49,9 @@ def committee() -> None:
     readings with `veilgrid send`. One organisation runs the coordinator, a server that starts the
     rounds and relays the sources' encrypted shares, which it cannot read.
     """
+
+
+committee.add_command(call)
 
 
 @committee.command()
@@ -144,6 +148,21 @@ def committee() -> None:
     help="Value in kW of which all capacities in a capacity query are multiples.",
 )
 @click.option(
+    "--duration",
+    type=int,
+    help="Seconds for which a capacity must last. The fleet then becomes a virtual power plant of "
+    "batteries, with a capacity in each direction that `veilgrid committee call` can call on.",
+)
+@click.option(
+    "--dispatcher",
+    help="Process whose key signs the calls on a virtual power plant. Default: coordinator.",
+)
+@click.option(
+    "--learning-rate",
+    type=float,
+    help="Weight of the latest call in a battery's learnt reliability, from 0 to 1. Default: 0.1.",
+)
+@click.option(
     "--price-lower", type=float, help="Lowest price that a market order may have. Default: 0."
 )
 @click.option("--price-upper", type=float, help="Highest price that a market order may have.")
@@ -237,6 +256,9 @@ def init(
     learns: bool,
     scenarios: Path | None,
     step: float | None,
+    duration: int | None,
+    dispatcher: str | None,
+    learning_rate: float | None,
     price_lower: float | None,
     price_upper: float | None,
     price_step: float | None,
@@ -286,6 +308,9 @@ def init(
         "learn": learns,
         "on-request": on_request,
         "step": step,
+        "duration": duration,
+        "dispatcher": dispatcher,
+        "learning-rate": learning_rate,
         "price-lower": price_lower,
         "price-upper": price_upper,
         "price-step": price_step,
@@ -346,7 +371,11 @@ def _print_next_steps(folder: Path, plan: CommitteePlan, processes: list[Process
         return
     source = plan.file_names[file.clients()[0].name]
     invitation = folder / INVITATIONS_FOLDER / f"{source}{INVITATION_SUFFIX}"
-    click.echo(f"`veilgrid send {shlex.quote(str(invitation))} --value 1.5` sends a reading")
+    command = f"veilgrid send {shlex.quote(str(invitation))}"
+    if all(file.duration_s for file in split_queries(plan.file).values()):
+        click.echo(f"`{command} --battery state.json` connects a battery")
+    else:
+        click.echo(f"`{command} --value 1.5` sends a reading")
 
 
 @committee.command()

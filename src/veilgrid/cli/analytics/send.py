@@ -20,6 +20,12 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
+from veilgrid.cli.analytics._send_battery import (
+    SetPointWriter,
+    StateReader,
+    read_first_state,
+    run_battery,
+)
 from veilgrid.deploy.devices.meter_inputs import (
     HttpCredentials,
     IntervalMeter,
@@ -31,11 +37,13 @@ from veilgrid.deploy.devices.meter_inputs import (
 )
 from veilgrid.deploy.mqtt import parse_broker
 from veilgrid.errors import Finding, InputError
+from veilgrid.source.calls import POWER_PLANT
 from veilgrid.source.messages import RoundOffer
 from veilgrid.source.sender import Order, Result, Sender, leave_committee, read_invitation
 
 _KEY_FILE_SUFFIX: Final = ".source"
 _MARKET: Final = "market"
+_DEFAULT_WAIT_S: Final = 86_400.0
 _URL_PREFIXES: Final = ("http://", "https://")
 
 
@@ -83,6 +91,16 @@ _URL_PREFIXES: Final = ("http://", "https://")
 @click.option("--sell", type=float, help="Quantity to sell in a market, at --price or more.")
 @click.option("--price", type=float, help="Limit price of the order, per unit of quantity.")
 @click.option(
+    "--battery",
+    help="File or HTTP(S) URL with a battery's state as JSON. The command then takes part in a "
+    "virtual power plant, and prints the battery's set-points.",
+)
+@click.option(
+    "--set-point",
+    type=click.Path(path_type=Path),
+    help="File in which --battery keeps the present set-point as JSON.",
+)
+@click.option(
     "--rounds",
     type=click.IntRange(min=1),
     help="Stop after this many rounds. Default: one for an order, unlimited when following a "
@@ -104,6 +122,8 @@ def send(
     buy: float | None,
     sell: float | None,
     price: float | None,
+    battery: str | None,
+    set_point: Path | None,
     rounds: int | None,
     keys: Path | None,
     leave: bool,
@@ -129,14 +149,20 @@ def send(
       veilgrid send meter-17.invitation --mqtt homeassistant.local --topic meters/17
 
       veilgrid send meter-17.invitation --buy 5 --price 120
+
+      veilgrid send battery-3.invitation --battery state.json --set-point set-point.json
     """
     if leave:
         return _leave(invitation, as_json=as_json)
+    if battery is not None:
+        return _send_battery(invitation, battery, click.get_current_context().params)
+    if set_point is not None:
+        raise InputError([Finding("--set-point", "has no effect without --battery", "omit it")])
     order = _parse_order(buy, sell, price)
     _check_options(value, rounds, wait_s, meter_options, has_order=order is not None)
     credentials = read_invitation(invitation)
     key_file = keys or invitation.with_suffix(_KEY_FILE_SUFFIX)
-    timeout_s = 86_400.0 if wait_s is None else wait_s
+    timeout_s = _DEFAULT_WAIT_S if wait_s is None else wait_s
     with (
         contextlib.ExitStack() as stack,
         Sender(credentials, key_file, lambda text: click.echo(text, err=True)) as sender,
@@ -174,6 +200,41 @@ def _leave(invitation: Path, *, as_json: bool) -> int:
     text = f"{credentials.source} has left {credentials.committee}"
     click.echo(json.dumps({"removed": credentials.source}) if as_json else text)
     return 0
+
+
+def _send_battery(invitation: Path, location: str, options: Mapping[str, Any]) -> int:
+    access_names = ("user", "password_file", "token_file", "authority")
+    is_url = location.startswith(_URL_PREFIXES)
+    unused = ("value", "follow", "mqtt", "topic", "pick", "unit", "buy", "sell", "price")
+    findings = [
+        Finding(f"--{name.replace('_', '-')}", "has no effect with this --battery", "omit it")
+        for name in (*unused, *(() if is_url else access_names))
+        if options[name] not in (None, ())
+    ]
+    timeout_s = _DEFAULT_WAIT_S if options["wait_s"] is None else options["wait_s"]
+    if not timeout_s > 0:
+        findings.append(Finding("--wait", f"found {timeout_s:g}, expected more than 0"))
+    if findings:
+        raise InputError(findings)
+    credentials = read_invitation(invitation)
+    access = HttpCredentials(**{name: options[name] for name in access_names}) if is_url else None
+    reader = StateReader(location, access)
+    read_first_state(reader)
+    writer = SetPointWriter(options["set_point"], as_json=options["as_json"])
+    key_file = options["keys"] or invitation.with_suffix(_KEY_FILE_SUFFIX)
+    with Sender(credentials, key_file, lambda text: click.echo(text, err=True)) as sender:
+        functions = sender.list_queries(timeout_s)
+        names = [name for name, function in functions.items() if function == POWER_PLANT]
+        if len(names) != 1:
+            problem = f"this source takes part in {len(names)} virtual power plants"
+            raise InputError([Finding("--battery", problem, "a battery serves exactly one")])
+
+        def print_result(result: Result) -> None:
+            _print_result(replace(result, question=names[0]), as_json=options["as_json"])
+
+        with sender.for_query(names[0]) as battery_sender:
+            limits = {"rounds": options["rounds"], "timeout_s": timeout_s}
+            return 0 if run_battery(battery_sender, reader, writer, print_result, **limits) else 1
 
 
 def _open_meters(
@@ -226,10 +287,13 @@ def _select_queries(
     selected = [
         name
         for name, function in functions.items()
-        if (has_order if function == _MARKET else has_reading)
+        if function != POWER_PLANT and (has_order if function == _MARKET else has_reading)
     ]
     if selected:
         return selected
+    if POWER_PLANT in functions.values():
+        problem = "is a battery of a virtual power plant"
+        raise InputError([Finding("this source", problem, "send its state with --battery")])
     if has_order:
         raise InputError(
             [Finding("--buy, --sell", "this source takes part in no market", "send --value")]

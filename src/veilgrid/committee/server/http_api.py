@@ -30,6 +30,7 @@ from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 from veilgrid.committee.config import QueryConfig
 from veilgrid.committee.coordinator import ROUND_WINDOWS
 from veilgrid.committee.messages import (
+    CallRequested,
     HeldReadingsExpired,
     IntervalEnded,
     IntervalFailed,
@@ -41,14 +42,18 @@ from veilgrid.committee.messages import (
     SourceResponse,
 )
 from veilgrid.committee.multiplexer import QueryEvent
+from veilgrid.committee.server.call_board import CallBoard
 from veilgrid.committee.server.source_changes import SourceChanges
+from veilgrid.committee.signed_calls import dispatcher_of, verified_request
 from veilgrid.errors import InputError, SetupError
 from veilgrid.machine import NodeId, Received
 from veilgrid.pki import Credentials
 from veilgrid.runtime.node import NodeProcess
 from veilgrid.runtime.posix import raise_file_limit
 from veilgrid.source import messages as wire
+from veilgrid.source.calls import POWER_PLANT, SignedCall
 from veilgrid.source.messages import (
+    BatteryEncoding,
     CoordinatorResponse,
     JoinRequest,
     OrderEncoding,
@@ -90,7 +95,7 @@ _STATUS_CODES: Final = {
 
 _log = logging.getLogger("veilgrid.node")
 
-T = TypeVar("T", JoinRequest, Reading, SignedRequest)
+T = TypeVar("T", JoinRequest, Reading, SignedRequest, SignedCall)
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,6 +179,9 @@ class SourceApi:
         self._result_tickets: dict[str, set[int]] = {name: set() for name in queries}
         self._open_rounds: dict[str, tuple[RoundAnnouncement, float]] = {}
         self._round_opened = {name: asyncio.Event() for name in queries}
+        self._call_boards = {
+            name: CallBoard() for name, config in queries.items() if config.file.duration_s
+        }
         self._process: NodeProcess | None = None
         self._context: ssl.SSLContext | None = None
 
@@ -198,13 +206,16 @@ class SourceApi:
         self._context = self._credentials.anonymous_server_context()
         self._context.num_tickets = 0  # No source resumes a session.
         sslproto.SSLProtocol.max_size = _TLS_BUFFER_BYTES
-        _allow_connections(self._source_count)
+        battery_count = sum(len(self._queries[name].rows) for name in self._call_boards)
+        _allow_connections(self._source_count + battery_count)  # A battery also waits for calls.
         config = uvicorn.Config(
             Router(
                 routes=[
                     Route("/questions", self._list_queries),
                     Route("/round", self._get_round),
                     Route("/held", self._get_held),
+                    Route("/calls", self._get_calls),
+                    Route("/call", self._post_call, methods=["POST"]),
                     Route("/join", self._post_join, methods=["POST"]),
                     Route("/reading", self._post_reading, methods=["POST"]),
                     Route("/ask", self._post_ask, methods=["POST"]),
@@ -296,6 +307,8 @@ class SourceApi:
                 for ticket in tickets:
                     self._resolve(ticket, response)
                 if response.reason == "figure":
+                    if query_name in self._call_boards:
+                        self._call_boards[query_name].publish(response)
                     self._resolve_requests(query_name, response)
             case IntervalFailed(_, reason, is_final) if is_final:
                 self._running.discard(query_name)
@@ -316,7 +329,7 @@ class SourceApi:
         """List the queries in which a source takes part, with their functions."""
         source = request.query_params.get("source", "")
         functions = {
-            name: config.file.function
+            name: POWER_PLANT if name in self._call_boards else config.file.function
             for name, config in self._queries.items()
             if source in config.rows
         }
@@ -368,7 +381,7 @@ class SourceApi:
         offer = RoundOffer(
             opening, remaining_s, every_s, hold_s=hold_s, poll_interval_s=poll_interval_s
         )
-        key = "order" if isinstance(encoding, OrderEncoding) else "form"
+        key = {OrderEncoding: "order", BatteryEncoding: "battery"}.get(type(encoding), "form")
         return msgspec.structs.replace(offer, **{key: encoding})
 
     async def _get_held(self, request: Request) -> Response:
@@ -387,6 +400,19 @@ class SourceApi:
         return _to_response(
             CoordinatorResponse("again", "the parties hold no reading of this source")
         )
+
+    async def _get_calls(self, request: Request) -> Response:
+        """Respond as soon as a result lists a newer call; 204 if none does before the timeout."""
+        parameters = request.query_params
+        source = parameters.get("source", "")
+        query_name = parameters.get("question", "")
+        board = self._call_boards.get(query_name)
+        if board is None or source not in self._queries[query_name].rows:
+            detail = f"{source[:80]} is not a battery of a virtual power plant here"
+            return _to_response(CoordinatorResponse("unknown", detail))
+        after = parameters.get("after", "")[:20]
+        response = await board.wait(int(after) if after.isdecimal() else 0, LONG_POLL_S)
+        return Response(status_code=204) if response is None else _json_response(response, 200)
 
     async def _post_join(self, request: Request) -> Response:
         joining = await _decode_body(request, JoinRequest)
@@ -484,6 +510,25 @@ class SourceApi:
         if request.query_params.get("known") == str(len(self._sources.changes)):
             return Response(status_code=204)
         return _json_response(self._sources.changes, 200)
+
+    async def _post_call(self, request: Request) -> Response:
+        """Respond to a dispatcher's call with the result of the round that decides on it."""
+        call = await _decode_body(request, SignedCall)
+        if isinstance(call, CoordinatorResponse):
+            return _to_response(call)
+        query_name = request.query_params.get("question", "")
+        if query_name not in self._call_boards:
+            detail = f"{query_name[:80]!r} is not a virtual power plant of this committee"
+            return _to_response(CoordinatorResponse("unknown", detail))
+        config = self._queries[query_name]
+        keys = {NodeId(name): key for name, key in self._verify_keys.items()}
+        if not verified_request(config, keys, call):
+            detail = f"it is not a valid call with the signature of {dispatcher_of(config)}"
+            return _to_response(CoordinatorResponse("refused", detail))
+        ticket = next(self._tickets)
+        event = QueryEvent(query_name, CallRequested(ticket, call))
+        wait_s = self._response_timeout_s + config.file.every_s
+        return _to_response(await self._await_reply(ticket, event, wait_s))
 
     async def _post_ask(self, request: Request) -> Response:
         """Respond with the next result, starting a round for it if none is due."""

@@ -82,4 +82,7 @@ def summarise_result(result: dict[str, Any]) -> str:
         return f"{prefix}: withheld: {withholding_reason(result)}"
     count = result["accepted"] + len(result["rejected"])
     accepted = f"{result['accepted']} of {count} sources"
+    if "down" in result:
+        capacities = f"{result['value']:.6g} kW up and {result['down']['capacity_kw']:.6g} kW down"
+        return f"{prefix}: capacity {capacities} for {result['duration_s']} s from {accepted}"
     return f"{prefix}: {result['function']} {result['value']:.6g} from {accepted}"

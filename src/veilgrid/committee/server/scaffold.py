@@ -8,7 +8,7 @@ reading until it is replaced or expires.
 
 import hashlib
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -19,6 +19,7 @@ from veilgrid.analytics.aggregate.hierarchy import group_regions
 from veilgrid.committee.config import build_query_configs
 from veilgrid.committee.config_checks import check_committee
 from veilgrid.committee.definition import (
+    COORDINATOR,
     MultiQueryFile,
     NamedQuery,
     SingleQueryFile,
@@ -55,7 +56,6 @@ from veilgrid.pki import VALID_DAYS, Authority, write_private, write_public
 from veilgrid.runtime.audit_log import fresh_signer
 from veilgrid.signature import Signer
 
-COORDINATOR: Final = "coordinator"
 _GITIGNORE: Final = b"keys/\nauthority*/\ninvitations/\nupstream/\nstate/\nbundles/\nfigures/\n"
 _HOLD_WARNING: Final = (
     "with --hold the organisations see when a source sends again; without noise, two results "
@@ -171,6 +171,7 @@ def _validate_plan(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> l
         problem = f"is {plan.degree} with {count} parties"
         advice = f"1 … {count - 2}, so that a wrong share is detected"
         findings.append(Finding("--degree", problem, advice))
+    findings += _check_dispatchers(plan, names)
     if not 1 <= plan.timeout_s <= 3600:
         findings.append(Finding("--patience", f"is {plan.timeout_s:g}", "1 … 3600 seconds"))
     if not 0 < plan.valid_days <= 3650:
@@ -197,6 +198,18 @@ def _validate_plan(plan: CommitteePlan, requests: Sequence[SigningRequest]) -> l
     ]
 
 
+def _check_dispatchers(plan: CommitteePlan, remote_names: Sequence[str]) -> Iterator[Finding]:
+    known = [*_local_names(plan), *remote_names]
+    for file in split_queries(plan.file).values():
+        if file.dispatcher and file.dispatcher not in known:
+            problem = f"is {file.dispatcher[:80]!r}, which is not a process of this committee"
+            yield Finding("--dispatcher", problem, f"one of {', '.join(known)}")
+
+
+def _local_names(plan: CommitteePlan) -> list[str]:
+    return [COORDINATOR, *(f"party-{number}" for number in range(1, plan.parties + 1))]
+
+
 def _as_option(finding: Finding) -> Finding:
     """Refer to the command-line option instead of the key of a file that does not exist yet."""
     where = finding.where.removeprefix(f"{QUERIES_FILE}, ")
@@ -214,7 +227,7 @@ def _write_files(
     """Write all files into ``folder``, which is later renamed to ``destination``."""
     Authority.create(f"{plan.name} development authority"[:64]).save(folder / "authority")
     keys = KeyFolder(folder)
-    names = [COORDINATOR, *(f"party-{number}" for number in range(1, plan.parties + 1))]
+    names = _local_names(plan)
     local = [
         ProcessEntry(
             node=name,

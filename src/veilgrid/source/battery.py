@@ -1,0 +1,308 @@
+"""A battery in a virtual power plant: its offers, its share of calls and its metering.
+
+The *offer* of a direction is the additional power that the battery can sustain for the fleet's
+stated duration. Its *share* of a call is the call's public ratio times that offer. Its *fulfilment*
+is the metered fraction of the energy that the call asked of it [analytics 5.6].
+
+This module has no I/O and no clock. A set-point depends only on the accepted calls and on the
+battery's own measurements, so the response to the frequency needs neither the network nor MPC.
+"""
+
+import math
+from collections import deque
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+import msgspec
+
+from veilgrid.source.calls import (
+    ACTIVATION_SCALE,
+    DIRECTIONS,
+    FULFILMENT_SCALE,
+    Call,
+    Direction,
+    sign_of,
+)
+from veilgrid.source.messages import BatteryEncoding
+
+OFFER_TOLERANCE: Final = 0.01
+"""The fraction of its rating by which an offer may change before it is sent again."""
+
+_COUNTED_OFFERS_MAX: Final = 64
+_HOUR_S: Final = 3600
+
+
+class BatteryState(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A battery's measurements. Power is positive when it discharges.
+
+    Attributes
+    ----------
+    discharge_kw, charge_kw : >= 0
+        The power at which it could discharge and charge now.
+    stored_kwh, room_kwh : >= 0
+        The energy that it can still deliver and absorb, at its terminals.
+    power_kw
+        The metered power.
+    baseline_kw
+        The power at which it would run without any call.
+    frequency_hz
+        The grid's frequency; without it, the battery fails frequency calls.
+    """
+
+    discharge_kw: float
+    charge_kw: float
+    stored_kwh: float
+    room_kwh: float
+    power_kw: float
+    baseline_kw: float = 0.0
+    frequency_hz: float | None = None
+
+    def __post_init__(self) -> None:
+        """Reject impossible limits."""
+        for name in ("discharge_kw", "charge_kw", "stored_kwh", "room_kwh"):
+            if not getattr(self, name) >= 0:
+                raise ValueError(f"{name} must be 0 or more")
+
+    def offer_kw(self, direction: Direction, duration_s: float) -> float:
+        """Return the power that the battery can add to its baseline for a duration."""
+        if direction == "up":
+            sustained_kw = min(self.discharge_kw, self.stored_kwh * _HOUR_S / duration_s)
+        else:
+            sustained_kw = min(self.charge_kw, self.room_kwh * _HOUR_S / duration_s)
+        return max(sustained_kw - sign_of(direction) * self.baseline_kw, 0.0)
+
+
+class DirectionReport(NamedTuple):
+    """The fixed-point numbers of one direction, in the order of ``REPORT_PARTS``.
+
+    ``delivered`` is the offer at the time of the call times the fulfilment.
+    """
+
+    offer: int
+    delivered: int = 0
+    fulfilment: int = 0
+    activation: int = 0
+    call: int = 0
+
+
+class BatteryReport(NamedTuple):
+    """A battery's input to a round."""
+
+    up: DirectionReport
+    down: DirectionReport
+
+
+class _CountedOffers(NamedTuple):
+    """Offers that the committee counts from a round on, until they expire or are replaced."""
+
+    round: int
+    expires_s: int
+    up_kw: float
+    down_kw: float
+
+
+@dataclass(slots=True)
+class _Commitment:
+    """A call, with this battery's part in it and the integrals of its metering.
+
+    Attributes
+    ----------
+    offer_kw
+        The offer that counted for the call; None until the call starts.
+    activation
+        The fraction of the share that the last set-point includes; None if it includes none.
+    metered_s, activated_s
+        The time with a set-point and a measurement, and the integral of the activation over it.
+    shortfall_kws
+        The integral of the missing power.
+    """
+
+    call: Call
+    offer_kw: float | None = None
+    activation: float | None = None
+    metered_s: float = 0.0
+    activated_s: float = 0.0
+    shortfall_kws: float = 0.0
+
+    @property
+    def share_kw(self) -> float:
+        return self.call.ratio * (self.offer_kw or 0.0)
+
+    @property
+    def requested_kw(self) -> float:
+        return self.share_kw * (self.activation or 0.0)
+
+    def fulfilment(self) -> float:
+        """Return the delivered fraction; time without a measurement counts as not delivered."""
+        requested_kws = self.share_kw * self.activated_s
+        fraction = 1.0 - self.shortfall_kws / requested_kws if requested_kws else 1.0
+        coverage = self.metered_s / (self.call.end_s - self.call.start_s)
+        return min(max(fraction, 0.0), 1.0) * min(coverage, 1.0)
+
+
+class Battery:
+    """The controller of one battery.
+
+    Parameters
+    ----------
+    phase : 0..1
+        The point of the reporting period at which it reports, so that a fleet's reports are spread.
+    """
+
+    def __init__(self, phase: float) -> None:
+        self._phase = phase
+        self._state: BatteryState | None = None
+        self._time_s = -math.inf
+        self._confirmed_s = -math.inf
+        self._counted: deque[_CountedOffers] = deque(maxlen=_COUNTED_OFFERS_MAX)
+        self._commitments: list[_Commitment] = []
+        self._last_call_id = 0
+
+    def accept_calls(self, calls: Iterable[Call]) -> None:
+        """Take on the calls of a result whose signatures have been verified, each only once."""
+        for call in sorted(calls, key=lambda call: call.id):
+            if call.id > self._last_call_id:
+                self._last_call_id = call.id
+                self._commitments.append(_Commitment(call))
+
+    def confirm(
+        self, encoding: BatteryEncoding, report: BatteryReport, round_number: int, expires_s: int
+    ) -> None:
+        """Record that the committee counts a report from a round on, up to a time."""
+        self._confirmed_s = self._time_s
+        offers_kw = (part.offer / encoding.scale for part in report)
+        self._counted.append(_CountedOffers(round_number, expires_s, *offers_kw))
+
+    def step(self, time_s: float, state: BatteryState | None) -> float | None:
+        """Meter the time since the last step, and return the set-point in kW.
+
+        The result is None while no call is running or there is no ``state``. The battery then
+        follows its own control.
+        """
+        if state is not None:
+            self._meter(time_s, state)
+        self._time_s = time_s
+        self._state = state
+        for commitment in self._commitments:
+            commitment.activation = self._activate(commitment)
+        if state is None or all(entry.activation is None for entry in self._commitments):
+            return None
+        set_point_kw = state.baseline_kw + self._requested_kw("up") - self._requested_kw("down")
+        upper_kw = state.discharge_kw if state.stored_kwh else 0.0
+        lower_kw = -state.charge_kw if state.room_kwh else 0.0
+        return min(max(set_point_kw, lower_kw), upper_kw)
+
+    def next_change_s(self) -> float:
+        """Return the next time at which a call starts or ends; infinity if there is none."""
+        times_s = [(entry.call.start_s, entry.call.end_s) for entry in self._commitments]
+        return min((t for pair in times_s for t in pair if t > self._time_s), default=math.inf)
+
+    def report(self, encoding: BatteryEncoding) -> BatteryReport:
+        """Return the input as of the last step. Without a state, the battery offers nothing."""
+        self._commitments = [
+            entry for entry in self._commitments if not self._is_superseded(entry.call)
+        ]
+        return BatteryReport(*(self._report(encoding, direction) for direction in DIRECTIONS))
+
+    def has_news(self, encoding: BatteryEncoding, sent: BatteryReport) -> bool:
+        """Return whether the report differs enough from the last one to be sent."""
+        for direction, old, new in zip(DIRECTIONS, sent, self.report(encoding), strict=True):
+            is_withdrawn = self._state is None and old.offer > 0
+            if new.call != old.call or is_withdrawn:
+                return True
+            tolerance = OFFER_TOLERANCE * _rating(encoding, direction)
+            if abs(new.offer - old.offer) > tolerance and self._has_turn():
+                return True
+        return False
+
+    def _has_turn(self) -> bool:
+        """Return whether a changed offer may be sent now.
+
+        A call changes the offers of the whole fleet at once. Until it is reported, each battery
+        therefore sends once in each period over which the fleet spreads its reports.
+        """
+        for call in (entry.call for entry in self._commitments):
+            if call.start_s <= self._time_s and not self._is_due(call):
+                period_s = call.report_by_s - call.end_s
+                since_turn_s = (self._time_s - call.end_s - self._phase * period_s) % period_s
+                return self._time_s - since_turn_s > max(self._confirmed_s, call.start_s)
+        return True
+
+    def _activate(self, commitment: _Commitment) -> float | None:
+        call = commitment.call
+        if self._state is None or not call.start_s <= self._time_s < call.end_s:
+            return None
+        if commitment.offer_kw is None:
+            commitment.offer_kw = self._counted_offer_kw(call)
+        if not commitment.offer_kw:
+            return None
+        if call.droop is None:
+            return 1.0
+        if self._state.frequency_hz is None:
+            return None
+        return call.droop.activation(call.direction, self._state.frequency_hz)
+
+    def _counted_offer_kw(self, call: Call) -> float:
+        for offers in reversed(self._counted):
+            if offers.round <= call.round:
+                if offers.expires_s < call.time_s:
+                    break
+                return offers.up_kw if call.direction == "up" else offers.down_kw
+        return 0.0
+
+    def _requested_kw(self, direction: Direction) -> float:
+        return sum(
+            entry.requested_kw for entry in self._commitments if entry.call.direction == direction
+        )
+
+    def _meter(self, time_s: float, state: BatteryState) -> None:
+        """Compare the metered power with the last request, and divide any shortfall pro rata."""
+        if self._state is None:
+            return
+        requested_kw = {direction: self._requested_kw(direction) for direction in DIRECTIONS}
+        target_kw = self._state.baseline_kw + requested_kw["up"] - requested_kw["down"]
+        for entry in self._commitments:
+            if entry.activation is None:
+                continue
+            seconds = max(min(time_s, entry.call.end_s) - self._time_s, 0.0)
+            entry.metered_s += seconds
+            entry.activated_s += seconds * entry.activation
+            if entry.requested_kw:
+                direction = entry.call.direction
+                shortfall_kw = sign_of(direction) * (target_kw - state.power_kw)
+                fraction = entry.requested_kw / requested_kw[direction]
+                entry.shortfall_kws += seconds * fraction * shortfall_kw
+
+    def _is_due(self, call: Call) -> bool:
+        return self._time_s >= call.end_s + self._phase * (call.report_by_s - call.end_s)
+
+    def _is_superseded(self, call: Call) -> bool:
+        """Return whether a later call of the same direction has taken its place in the report."""
+        return any(
+            other.direction == call.direction and other.end_s > call.end_s and self._is_due(other)
+            for other in (entry.call for entry in self._commitments)
+        )
+
+    def _report(self, encoding: BatteryEncoding, direction: Direction) -> DirectionReport:
+        state = self._state
+        offer_kw = 0.0 if state is None else state.offer_kw(direction, encoding.duration_s)
+        rating = _rating(encoding, direction)
+        offer = math.floor(min(offer_kw * encoding.scale, rating))
+        for entry in self._commitments:
+            if entry.call.direction == direction and self._is_due(entry.call) and entry.metered_s:
+                fulfilment = entry.fulfilment()
+                return DirectionReport(
+                    offer,
+                    min(round((entry.offer_kw or 0.0) * encoding.scale * fulfilment), rating),
+                    round(fulfilment * FULFILMENT_SCALE),
+                    round(entry.activated_s / entry.metered_s * ACTIVATION_SCALE),
+                    entry.call.number,
+                )
+        return DirectionReport(offer)
+
+
+def _rating(encoding: BatteryEncoding, direction: Direction) -> int:
+    """Return the public upper bound of a direction's offer, in fixed-point units."""
+    weights = encoding.up if direction == "up" else encoding.down
+    return sum(weights[0])

@@ -1,0 +1,149 @@
+"""Connect a battery to the committee of its virtual power plant [analytics 5.6].
+
+Three activities run side by side: :class:`CallFeed` receives calls, :meth:`BatteryClient.send`
+keeps the committee's copy of the offers current, and :meth:`BatteryClient.step` controls the
+battery. The last one never waits for the network.
+"""
+
+import secrets
+import threading
+import time
+from collections.abc import Callable, Iterable
+from typing import Final
+from urllib.parse import urlencode
+
+import msgspec
+
+from veilgrid.errors import ConfigError, Finding, HandshakeFailed, Unreachable
+from veilgrid.source import messages as wire
+from veilgrid.source.battery import Battery, BatteryReport, BatteryState
+from veilgrid.source.calls import Call
+from veilgrid.source.https import CoordinatorConnection
+from veilgrid.source.result_page import SUMMARY_DOMAIN
+from veilgrid.source.sender import Result, Sender, decode_signed
+
+_RETRY_DELAY_S: Final = 1.0
+
+
+def verify_calls(
+    invitation: wire.Invitation, query: str, response: wire.CoordinatorResponse
+) -> list[Call] | None:
+    """Return the calls in a result; None unless enough parties have signed it for this query."""
+    if response.signed_result:
+        text, domain = response.signed_result, wire.RESULT_DOMAIN
+    else:
+        text, domain = response.summary, SUMMARY_DOMAIN
+    result, signers = decode_signed(text, domain, invitation.parties)
+    if len(signers) <= invitation.degree:
+        return None
+    if (result["committee"], result.get("question", "")) != (invitation.committee, query):
+        return None
+    return msgspec.convert(result.get("calls", []), list[Call])
+
+
+class CallFeed:
+    """A connection that waits for calls. They are public, so a gateway needs only one.
+
+    Parameters
+    ----------
+    notify
+        Receives a message before each retry.
+    """
+
+    def __init__(
+        self, invitation: wire.Invitation, query: str, notify: Callable[[str], None]
+    ) -> None:
+        self._invitation = invitation
+        self._query = query
+        self._notify = notify
+        address = invitation.host, invitation.port, invitation.coordinator
+        self._connection = CoordinatorConnection(*address, invitation.authority)
+        self._last_id = 0
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._connection.close()
+
+    def poll(self) -> list[Call]:
+        """Return the next new calls, verified; the list is empty after a timeout or a failure."""
+        parameters = {
+            "source": self._invitation.source,
+            "question": self._query,
+            "after": self._last_id,
+        }
+        try:
+            response = self._connection.request(
+                "GET", f"/calls?{urlencode(parameters)}", None, wire.CoordinatorResponse
+            )
+        except (Unreachable, HandshakeFailed) as error:
+            return self._pause(str(error))
+        if response is None:
+            return []
+        if response.reason != "figure":
+            return self._pause(response.detail)
+        calls = verify_calls(self._invitation, self._query, response)
+        if calls is None:
+            return self._pause(
+                f"a call is not signed by more than {self._invitation.degree} parties"
+            )
+        new_calls = [call for call in calls if call.id > self._last_id]
+        if not new_calls:
+            return self._pause("the coordinator repeats an old call")
+        self._last_id = max(call.id for call in new_calls)
+        return new_calls
+
+    def _pause(self, problem: str) -> list[Call]:
+        self._notify(f"{problem}; waiting for calls again")
+        time.sleep(_RETRY_DELAY_S)
+        return []
+
+
+class BatteryClient:
+    """A :class:`~veilgrid.source.battery.Battery` that several threads may use."""
+
+    def __init__(self) -> None:
+        self._battery = Battery(secrets.SystemRandom().random())
+        self._lock = threading.Lock()
+        self._sent: tuple[wire.BatteryEncoding, BatteryReport] | None = None
+
+    def accept_calls(self, calls: Iterable[Call]) -> None:
+        """Take on calls from a :class:`CallFeed`."""
+        with self._lock:
+            self._battery.accept_calls(calls)
+
+    def step(self, time_s: float, state: BatteryState | None) -> float | None:
+        """Return the set-point in kW, or None if the battery follows its own control."""
+        with self._lock:
+            return self._battery.step(time_s, state)
+
+    def next_change_s(self) -> float:
+        """Return the next time at which a call starts or ends; infinity if there is none."""
+        with self._lock:
+            return self._battery.next_change_s()
+
+    def has_news(self) -> bool:
+        """Return whether the report that the parties hold is out of date."""
+        with self._lock:
+            return self._sent is None or self._battery.has_news(*self._sent)
+
+    def send(self, sender: Sender, offer: wire.RoundOffer) -> Result | None:
+        """Send the report in an offered round; the result is None if it must be sent again.
+
+        Raises
+        ------
+        ConfigError
+            The query is not a virtual power plant, or the parties reject the battery's keys.
+        """
+        encoding = offer.battery
+        if encoding is None:
+            problem = "is not a virtual power plant"
+            raise ConfigError([Finding("the query", problem, "send a reading or an order")])
+        with self._lock:
+            report = self._battery.report(encoding)
+        result = sender.send(offer, report)
+        if result is not None and (result.is_counted or sender.is_held):
+            expires_s = offer.announcement.time_s + offer.hold_s
+            with self._lock:
+                self._battery.confirm(encoding, report, result.round, expires_s)
+                self._sent = encoding, report
+        return result

@@ -1,0 +1,139 @@
+"""A battery's offers, its share of calls, its frequency response and its metering."""
+
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from veilgrid.cli.analytics._send_battery import SetPointWriter, StateReader
+from veilgrid.errors import InputError
+from veilgrid.source.battery import Battery, BatteryState
+from veilgrid.source.calls import Call, Droop
+from veilgrid.source.messages import BatteryEncoding
+
+WEIGHTS = ((10_000,), (10_000,), (128,), (1023,), (1023,))
+ENCODING = BatteryEncoding(1000.0, 900, WEIGHTS, WEIGHTS)
+STATE = BatteryState(discharge_kw=8, charge_kw=5, stored_kwh=1.5, room_kwh=4, power_kw=0)
+
+
+def state_with(**changes: Any) -> BatteryState:
+    return msgspec.structs.replace(STATE, **changes)
+
+
+def make_call(**changes: Any) -> Call:
+    times = {"time_s": 98, "start_s": 100, "end_s": 200, "report_by_s": 210, "measured_s": 213}
+    fields = {"id": 1, "number": 1, "direction": "up", "kw": 1.0, "ratio": 0.5, "droop": None}
+    return Call(**(times | fields | {"round": 5} | changes))
+
+
+def called_battery(*calls: Call, state: BatteryState = STATE, phase: float = 0.0) -> Battery:
+    battery = Battery(phase)
+    battery.step(0, state)
+    battery.confirm(ENCODING, battery.report(ENCODING), 1, 3600)
+    battery.accept_calls(calls)
+    return battery
+
+
+def test_an_offer_is_limited_by_power_energy_baseline_and_rating() -> None:
+    assert (STATE.offer_kw("up", 900), STATE.offer_kw("down", 900)) == (6, 5)
+    busy = state_with(baseline_kw=2.0)
+    assert (busy.offer_kw("up", 900), busy.offer_kw("down", 900)) == (4, 7)
+    battery = called_battery(state=state_with(discharge_kw=1e308, stored_kwh=1e308))
+    assert battery.report(ENCODING).up.offer == 10_000
+
+
+def test_the_share_follows_from_the_offer_that_counted_in_the_round_of_the_call() -> None:
+    battery = called_battery(make_call())
+    battery.step(99, state_with(stored_kwh=2.0))
+    battery.confirm(ENCODING, battery.report(ENCODING), 6, 3600)
+    assert [battery.step(time_s, STATE) for time_s in (99, 100, 199, 200)] == [None, 3, 3, None]
+    assert called_battery(make_call(round=0)).step(100, STATE) is None
+    assert called_battery(make_call(time_s=3601)).step(100, STATE) is None
+
+
+def test_calls_add_up_within_the_limits_and_a_repeated_one_counts_once() -> None:
+    battery = called_battery(make_call(), make_call(id=2, ratio=0.25, end_s=150))
+    battery.accept_calls([make_call()])
+    assert battery.step(100, state_with(baseline_kw=-1.0)) == 3.5
+    assert battery.step(101, state_with(discharge_kw=2.0)) == 2
+    assert battery.step(102, state_with(stored_kwh=0.0)) == 0
+    assert battery.step(103, None) is None
+
+
+@pytest.mark.parametrize(
+    ("frequency_hz", "set_point_kw"),
+    [(50.0, 0), (49.99, 0), (49.895, 1.5), (49.8, 3), (48.0, 3), (50.105, -1.25), (51.0, -2.5)],
+)
+def test_the_frequency_response_is_linear_beyond_the_deadband(
+    frequency_hz: float, set_point_kw: float
+) -> None:
+    down = make_call(id=2, direction="down", droop=Droop())
+    battery = called_battery(make_call(droop=Droop()), down)
+    state = state_with(frequency_hz=frequency_hz)
+    assert battery.step(100, state) == pytest.approx(set_point_kw, abs=1e-9)
+
+
+@pytest.mark.parametrize(
+    ("start_s", "powers_kw", "fulfilment"),
+    [
+        (100, (3, 3), 1),
+        (100, (3, 0), 0.5),
+        (100, (9, 9), 1),
+        (100, (-3, 0), 0),
+        (125, (3, 3), 0.75),
+    ],
+)
+def test_the_report_is_the_metered_part_of_the_share(
+    start_s: int, powers_kw: tuple[float, float], fulfilment: float
+) -> None:
+    battery = called_battery(make_call(), phase=0.5)
+    battery.step(start_s, STATE)
+    battery.step(150, state_with(power_kw=powers_kw[0]))
+    battery.step(204, state_with(power_kw=powers_kw[1]))
+    assert battery.report(ENCODING).up.call == 0
+    battery.step(205, STATE)
+    assert battery.report(ENCODING).up == (6000, 6000 * fulfilment, 128 * fulfilment, 1023, 1)
+
+
+def test_a_battery_without_a_frequency_does_not_report_a_frequency_call_as_delivered() -> None:
+    battery = called_battery(make_call(droop=Droop()))
+    assert [battery.step(time_s, STATE) for time_s in (100, 200)] == [None, None]
+    assert battery.report(ENCODING).up.call == 0
+
+
+def test_during_a_call_a_changing_offer_is_sent_once_in_each_period() -> None:
+    battery = called_battery(make_call(), phase=0.3)
+    sent, times_s = battery.report(ENCODING), []
+    for time_s in range(100, 140):
+        battery.step(time_s, state_with(stored_kwh=1.5 - 0.03 * (time_s - 100)))
+        if battery.has_news(ENCODING, sent):
+            sent = battery.report(ENCODING)
+            battery.confirm(ENCODING, sent, time_s, 3600)
+            times_s.append(time_s)
+    assert times_s == [103, 113, 123, 133]
+    battery.step(140, None)
+    assert battery.has_news(ENCODING, sent)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "problem"),
+    [
+        ('"room_kwh":4,', "", "missing required field `room_kwh`"),
+        ("1.5", "-1", "stored_kwh must be 0 or more"),
+        ("1.5", '"1,5"', "Expected `float`, got `str`"),
+        ("1.5", "NaN", "malformed"),
+        ("baseline_kw", "baseline_w", "unknown field `baseline_w`"),
+    ],
+)
+def test_an_unusable_state_is_explained(tmp_path: Path, old: str, new: str, problem: str) -> None:
+    path = tmp_path / "state.json"
+    path.write_text(msgspec.json.encode(STATE).decode().replace(old, new))
+    assert problem in StateReader(str(path), None).read()
+
+
+def test_a_set_point_overwrites_no_other_file(tmp_path: Path) -> None:
+    path = tmp_path / "state.json"
+    path.write_bytes(msgspec.json.encode(STATE))
+    with pytest.raises(InputError, match="exists and is no set-point"):
+        SetPointWriter(path, as_json=False)
