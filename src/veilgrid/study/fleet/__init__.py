@@ -1,0 +1,1 @@
+"""``veilgrid study fleet``: a virtual power plant of simulated batteries."""

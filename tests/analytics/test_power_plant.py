@@ -1,0 +1,179 @@
+"""The statements, calls and learning of a virtual power plant, in cleartext."""
+
+import random
+
+import msgspec
+import numpy as np
+import pytest
+
+from veilgrid.analytics.capacity.dispatch import CallBook, CallTiming, decide_call
+from veilgrid.analytics.capacity.power_plant import PowerPlant, RiskSettings
+from veilgrid.analytics.capacity.program import FailureModel
+from veilgrid.source.battery import BatteryReport, DirectionReport
+from veilgrid.source.calls import CallRequest, Droop
+from veilgrid.study.fleet.replay import CleartextPlant
+from veilgrid.study.fleet.study import run_replay
+
+UNITS = 16383
+TIMING = CallTiming(900, 1, 0.1, 100)
+
+
+def make_plant(ratings_kw: np.ndarray, failure: np.ndarray, weights=(1.0,)) -> CleartextPlant:
+    timing = CallTiming(900, 1, 0.1, len(ratings_kw))
+    model = FailureModel(np.array(weights), np.atleast_2d(failure))
+    ratings = {"up": ratings_kw, "down": ratings_kw}
+    return CleartextPlant(PowerPlant(ratings, model, timing, RiskSettings(confidence=0.95), 2))
+
+
+def encode(service: CleartextPlant, reports: list[DirectionReport]) -> np.ndarray:
+    return service.encode([BatteryReport(report, DirectionReport(0)) for report in reports])
+
+
+def make_call(
+    service: CleartextPlant, fulfilments: list[float | None], droop: Droop | None = None
+) -> dict:
+    """Call on all of a uniform fleet, and return the result that measures the call."""
+    time_s = 1000 * (service.round_number + 1)
+    offers = encode(service, [DirectionReport(UNITS)] * len(fulfilments))
+    request = CallRequest(1000 * time_s, "up", None, 900, droop)
+    (call,) = service.run_round(time_s, offers, request)["calls"]
+    reports = [
+        DirectionReport(UNITS)
+        if part is None
+        else DirectionReport(UNITS, int(UNITS * part), int(128 * part), 341, call["number"])
+        for part in fulfilments
+    ]
+    return service.run_round(call["measured_s"], encode(service, reports))
+
+
+@pytest.mark.parametrize("count", [10, 40, 1000])
+@pytest.mark.parametrize("shock", [0.0, 0.02, 0.1])
+def test_the_statement_is_reached_in_a_monte_carlo_simulation(count: int, shock: float) -> None:
+    rng = np.random.default_rng(count)
+    ratings_kw = rng.choice([3.0, 5.0, 10.0], count)
+    failure = rng.choice([0.02, 0.1], count) + np.array([[0.0], [0.3]])
+    service = make_plant(ratings_kw, failure, (1 - shock, shock))
+    offers = (ratings_kw * service.plant.scale * rng.uniform(0.3, 1.0, count)).astype(int)
+    result = service.run_round(1, encode(service, [DirectionReport(offer) for offer in offers]))
+    draws = 4000
+    works = rng.random((draws, count)) >= failure[(rng.random(draws) < shock).astype(int)]
+    delivered_kw = works @ offers / service.plant.scale
+    assert np.mean(delivered_kw >= result["value"]) >= 0.94
+    if count == 10:  # Five batteries must share their public parameters, which costs capacity.
+        assert any("are raised" in warning for warning in service.plant.warnings)
+    else:
+        assert result["value"] >= 0.9 * np.quantile(delivered_kw, 0.05)
+
+
+def test_500_calls_for_the_stated_capacity_are_delivered_without_much_reserve() -> None:
+    replay = run_replay(100, 500, 7, lambda _: None, has_variants=False)
+    assert replay["delivered_share"] >= 0.93
+    assert replay["stated_share"] >= 0.8
+    assert replay["without_risk_layer"]["delivered_share"] < 0.1
+    learnt = {kind: np.mean(values[-200:]) for kind, values in replay["reliability"].items()}
+    assert learnt["healthy"] == pytest.approx(0.97, abs=0.02)
+    assert learnt["failing"] == pytest.approx(0.5, abs=0.1)
+    assert learnt["frozen"] < 0.01
+    assert learnt["lying"] < 0.55
+
+
+def test_the_margin_covers_a_shock_that_nobody_declared() -> None:
+    """Every fifth call loses 30 % of the fleet, which independent failures cannot explain."""
+    service = make_plant(np.full(20, 5.0), np.full(20, 0.01))
+    missed = []
+    for number in range(200):
+        fulfilment = 0.7 if number % 5 == 4 else 1.0
+        (delivery,) = make_call(service, [fulfilment] * 20)["deliveries"]
+        missed.append(not delivery["is_delivered"])
+    assert np.mean(missed[100:]) <= 0.06
+
+
+def test_reliabilities_stay_probabilities_and_restart_below_the_fleet_mean() -> None:
+    service = make_plant(np.full(6, 5.0), np.full(6, 0.1))
+    for _ in range(30):
+        result = make_call(service, [1.0, 1.0, 0.5, 0.0, None, 1.0])
+        assert ((service.reliabilities("up") >= 0) & (service.reliabilities("up") <= 1)).all()
+    assert service.reliabilities("up") == pytest.approx([1, 1, 0.5, 0, 0, 1], abs=0.03)
+    learning = result["learning"]["up"]
+    service.lose_shares()
+    restarted = service.run_round(10**6, encode(service, [DirectionReport(UNITS)] * 6))
+    assert restarted["learning"]["up"] == learning | {"calls_learnt": 0}
+    assert service.reliabilities("up") == pytest.approx([learning["reliability"]] * 6, abs=1e-6)
+
+
+def test_a_call_is_measured_after_the_shares_were_lost() -> None:
+    service = make_plant(np.full(6, 5.0), np.full(6, 0.1))
+    offers = encode(service, [DirectionReport(UNITS)] * 6)
+    (call,) = service.run_round(1, offers, CallRequest(1000, "up", 10.0, 900))["calls"]
+    service.lose_shares()
+    reports = [DirectionReport(UNITS, UNITS, 128, 1023, call["number"])] * 6
+    (delivery,) = service.run_round(call["measured_s"], encode(service, reports))["deliveries"]
+    assert delivery["delivered_kw"] == pytest.approx(call["ratio"] * 30, abs=0.001)
+
+
+def test_a_frequency_call_is_measured_against_the_energy_that_the_droop_asked_for() -> None:
+    service = make_plant(np.full(6, 5.0), np.full(6, 0.1))
+    result = make_call(service, [1.0] * 5 + [None], Droop())
+    (delivery,) = result["deliveries"]
+    assert delivery["requested_kwh"] == pytest.approx(delivery["kw"] / 3 / 4, abs=1e-5)
+    assert delivery["delivered_kwh"] == pytest.approx(25 / 3 / 4, abs=1e-3)
+    assert result["learning"]["up"]["calls_learnt"] == 0
+
+
+def test_a_single_report_is_not_revealed() -> None:
+    service = make_plant(np.full(6, 5.0), np.full(6, 0.1))
+    (delivery,) = make_call(service, [0.5] + [None] * 5)["deliveries"]
+    assert (delivery["reports"], delivery["delivered_kw"]) == (1, None)
+    assert not delivery["is_delivered"]
+
+
+def test_accepted_calls_never_ask_for_more_than_the_offers_or_share_a_report() -> None:
+    rng = random.Random(1)
+    book, accepted, reasons = CallBook(), [], set()
+    for time_s in range(1, 6000, 3):
+        running = tuple(call for call in book.calls if call.measured_s > time_s)
+        book = msgspec.structs.replace(book, calls=running)
+        kw = rng.choice([None, rng.uniform(1, 60), rng.uniform(1, 60)])
+        duration_s = rng.choice([rng.randint(1, 60), rng.randint(1, 60), 901])
+        droop = rng.choice([None, Droop()])
+        request = CallRequest(1000 * time_s, rng.choice(["up", "down"]), kw, duration_s, droop)
+        capacity_kw = rng.uniform(50, 100)
+        book, reason = decide_call(
+            book, request, capacity_kw, TIMING, round_number=1, time_s=time_s
+        )
+        reasons.add(reason[:10])
+        if not reason:
+            accepted.append(book.calls[-1])
+            assert accepted[-1].ratio * capacity_kw >= accepted[-1].kw - 1e-9
+    assert reasons == {
+        "",
+        *(r for r in reasons if r.startswith("only")),
+        "it would c",
+        "it would e",
+        "the capaci",
+    }
+    overlaps = 0
+    for call in accepted:
+        running = [other for other in accepted if other.start_s <= call.start_s < other.end_s]
+        same = [other for other in running if other.direction == call.direction]
+        overlaps += len(same) > 1
+        assert sum(other.ratio for other in same) <= 1 + 1e-9
+        assert len({other.direction for other in running if other.droop is None}) <= 1
+        assert not any(
+            other is not call and call.end_s <= other.end_s <= call.measured_s
+            for other in accepted
+            if other.direction == call.direction
+        )
+    assert overlaps > 20
+
+
+@pytest.mark.parametrize("request_s", [900, 1100])
+def test_a_request_from_another_time_is_rejected_without_blocking_later_ones(
+    request_s: int,
+) -> None:
+    request = CallRequest(1000 * request_s, "up", 1.0, 60)
+    book, reason = decide_call(CallBook(), request, 50.0, TIMING, round_number=1, time_s=1000)
+    assert (book, reason) == (
+        CallBook(),
+        "its time is 100 s from that of the round; is the clock right?",
+    )

@@ -1,0 +1,132 @@
+"""A virtual power plant through its commands: real processes, batteries as files, and the study.
+
+Calls are long and every step waits for its event, so nothing depends on the machine's load.
+"""
+
+import contextlib
+import json
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+from tests.support.community import veilgrid
+from tests.support.free_ports import free_ports
+from veilgrid.cli.study.fleet import fleet
+from veilgrid.errors import InputError
+from veilgrid.files import write_file
+
+pytestmark = pytest.mark.slow
+
+TIMEOUT_S = 300
+STORED_KWH = {"battery-1": 1.0, "battery-2": 9.0}
+"""For a quarter of an hour, the first battery offers 4 kW and the second its 5 kW."""
+
+
+def wait_for(condition: Callable[[], Any]) -> Any:
+    deadline = time.monotonic() + TIMEOUT_S
+    while not (outcome := condition()):
+        assert time.monotonic() < deadline
+        time.sleep(0.1)
+    return outcome
+
+
+@contextlib.contextmanager
+def started(*arguments: object) -> Iterator[subprocess.Popen[bytes]]:
+    command = [sys.executable, "-m", "veilgrid", *map(str, arguments)]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+
+
+@contextlib.contextmanager
+def metering(folder: Path, grid: dict[str, float]) -> Iterator[None]:
+    """Keep the batteries' state files fresh."""
+    stopping = threading.Event()
+
+    def write_states() -> None:
+        for name, stored_kwh in STORED_KWH.items():
+            state = {"discharge_kw": 5, "charge_kw": 3, "room_kwh": 2, "power_kw": 0}
+            text = json.dumps(state | grid | {"stored_kwh": stored_kwh})
+            write_file(folder / f"{name}.json", text, durable=False)
+
+    def repeat() -> None:
+        while not stopping.wait(0.1):
+            write_states()
+
+    write_states()
+    thread = threading.Thread(target=repeat)
+    thread.start()
+    try:
+        yield
+    finally:
+        stopping.set()
+        thread.join()
+
+
+def test_batteries_follow_a_call_and_then_the_frequency_without_the_committee(
+    tmp_path: Path,
+) -> None:
+    table, folder = tmp_path / "fleet.csv", tmp_path / "fleet"
+    rows = [f"{name},household,-3,5,0" for name in STORED_KWH]
+    table.write_text("\n".join(["source,tier,lower,upper,failure_probability", *rows]))
+    init = ["committee", "init", folder, "--sources", table, "--function", "capacity"]
+    init += ["--duration", 900, "--every", 1, "--hold", 3600, "--patience", 120]
+    with pytest.raises(InputError, match="not a process of this committee"):
+        veilgrid(*init, "--dispatcher", "nobody")
+    assert "--battery" in veilgrid(*init, "--dispatcher", "party-2", "--base-port", free_ports(5))
+
+    def call(*options: object) -> dict[str, Any]:
+        return json.loads(veilgrid("committee", "call", folder, *options, "--json"))
+
+    def are_counted() -> bool:
+        log = folder / "figures" / "coordinator.jsonl"
+        return log.exists() and '"offered_kw": 8.999' in log.read_text()
+
+    def have_set_points(*expected_kw: float) -> bool:
+        paths = [tmp_path / f"{name}.out" for name in STORED_KWH]
+        set_points = [json.loads(path.read_text())["set_point_kw"] for path in paths]
+        return set_points == pytest.approx(expected_kw, abs=0.003)
+
+    grid = {"frequency_hz": 50.0}
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(metering(tmp_path, grid))
+        committee = stack.enter_context(started("up", folder))
+        for name in STORED_KWH:
+            files = "--battery", tmp_path / f"{name}.json", "--set-point", tmp_path / f"{name}.out"
+            stack.enter_context(started("send", folder / f"invitations/{name}.invitation", *files))
+        wait_for(are_counted)
+        assert call("--up", 4.5)["call"]["ratio"] == pytest.approx(0.5, abs=0.001)
+        wait_for(lambda: have_set_points(2.0, 2.5))
+        assert call("--up", 5, "--for", 400)["reason"].startswith("only 4.49")
+        assert call("--up", "all", "--for", 400, "--frequency")["is_accepted"]
+        grid["frequency_hz"] = 49.7
+        wait_for(lambda: have_set_points(4.0, 5.0))
+        committee.terminate()
+        committee.wait()
+        grid["frequency_hz"] = 49.895
+        wait_for(lambda: have_set_points(3.0, 3.75))
+
+
+def test_the_study_runs_the_service_and_writes_its_report(tmp_path: Path) -> None:
+    options = ["--devices", "10", "--seconds", "3", "--calls", "4", "--out", str(tmp_path)]
+    done = CliRunner().invoke(fleet, [*options, "--json"], catch_exceptions=False)
+    summary = json.loads(done.stdout)
+    assert summary == json.loads((tmp_path / "study.json").read_text())
+    assert summary["results"] == len(summary["statements"]) <= 3
+    assert {"median", "p99"} <= summary["latency_s"].keys()
+    (call,) = summary["calls"]
+    assert summary["delivered_share"] == call["is_delivered"]
+    assert 0 < call["kw"] < 100
+    assert all(summary["kinds"].values())
+    page = (tmp_path / "report.html").read_text()
+    for topic in ("against the truth", "without the risk layer", "weights over time", "latency"):
+        assert topic in page
