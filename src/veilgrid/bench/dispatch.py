@@ -79,20 +79,25 @@ def replicate_feeder(scenario: Scenario, count: int) -> Scenario:
 
 
 def measure_scheme(scenario: str, scheme: str, count: int) -> Row:
-    """Plan one day in this process; return seconds, peak memory, iterations and cost."""
+    """Plan one day in this process; return seconds, peak memory, iterations and cost.
+
+    ``scheme`` may name an ADMM variant after a colon, as in ``masked:neighbour``.
+    """
     import resource
 
     from veilgrid.kernels import force_compilation
     from veilgrid.plan.day_plan import plan_cost
-    from veilgrid.plan.schemes import SCHEMES
+    from veilgrid.plan.schemes import get_scheme
 
+    scheme, _, coordination = scheme.partition(":")
+    solve = get_scheme(scheme, coordination or None)
     warm_up_day = open_scenario("six-bus").day()
     with force_compilation():
-        SCHEMES[scheme](warm_up_day, Limits.of(warm_up_day.network), None, None)
+        solve(warm_up_day, Limits.of(warm_up_day.network), None, None)
     day = replicate_feeder(open_scenario(scenario), count).day()
     limits = Limits.of(day.network)
     started = time.perf_counter()
-    outcome = SCHEMES[scheme](day, limits, None, None)
+    outcome = solve(day, limits, None, None)
     seconds = time.perf_counter() - started
     return {
         "sites": len(day.sites),

@@ -31,10 +31,11 @@ def _parse_sizes_and_schemes(sites: str, schemes: str) -> tuple[tuple[int, ...],
         for size in sizes
         if not size.isdecimal() or int(size) < 1
     ]
+    variants = [f"{name}:{variant}" for name in SCHEMES for variant in SCHEMES[name].coordinations]
     findings += [
         Finding("--schemes", f"{name!r} is not a known scheme", f"use {list(SCHEMES)}")
         for name in names
-        if name not in SCHEMES
+        if name not in (*SCHEMES, *variants)
     ]
     if findings:
         raise InputError(findings)
@@ -78,7 +79,8 @@ def _print_rows(name: str, rows: list[Row], as_json: bool, columns: tuple[str, .
     "--schemes",
     default="alone,central,exchange,neighbour",
     show_default=True,
-    help="Schemes to measure, comma-separated.",
+    help="Schemes to measure, comma-separated. An ADMM variant follows a colon, as in "
+    "masked:neighbour.",
 )
 @click.option(
     "--timeout",

@@ -9,9 +9,9 @@ about the input.
 
 import json
 import secrets
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import click
 import msgspec
@@ -19,13 +19,17 @@ import msgspec
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.cli.workers import add_worker_options, show_progress_bar
 from veilgrid.config import load
+from veilgrid.coordination.neighbour.stopping import Coordination
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.day import Day
+from veilgrid.ledger.day.client import LedgerMembership
+from veilgrid.masked.neighbour.result import NeighbourResult, lines_json
 from veilgrid.runtime.pool import Workers, check_workers, map_unordered
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.study.simulation.day import SimulatedDay, membership_for, simulate_day
 from veilgrid.study.simulation.evidence import simulate_attestation
 from veilgrid.study.simulation.faults import Faults, check_faults
+from veilgrid.study.simulation.neighbour_day import roster_for, simulate_neighbour_day
 
 
 @click.command()
@@ -40,6 +44,13 @@ from veilgrid.study.simulation.faults import Faults, check_faults
     "faults_path",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help="TOML file of the faults to inject; see examples/faults.toml. Default: no faults.",
+)
+@click.option(
+    "--coordination",
+    type=click.Choice(["exchange", "neighbour", "published"]),
+    default="exchange",
+    help="ADMM variant. With neighbour or published there is no operator, and each site has its "
+    "own process. Default: exchange.",
 )
 @click.option(
     "--runs",
@@ -59,6 +70,7 @@ def simulate(
     scenario: str,
     seed: int | None,
     faults_path: Path | None,
+    coordination: str,
     runs: int,
     days: int | None,
     jobs: int,
@@ -77,11 +89,14 @@ def simulate(
     Examples:
       veilgrid simulate six-bus --seed 1
 
+      veilgrid simulate six-bus --coordination neighbour --seed 1
+
       veilgrid simulate street --days 7 --seed 1
     """
     first_seed = secrets.randbits(31) if seed is None else seed
     if days is not None:
         given = {"--faults": faults_path, "--runs": runs > 1, "--cluster": cluster}
+        given["--coordination"] = coordination != "exchange"
         if unused := [option for option, value in given.items() if value]:
             advice = "leave it out; a community's faults follow from --seed"
             raise InputError(Finding(o, "cannot be combined with --days", advice) for o in unused)
@@ -91,22 +106,23 @@ def simulate(
     loaded = open_scenario(scenario)
     day = loaded.day()
     faults = _read_faults(faults_path)
-    membership = membership_for(day, faults)
+    trial = _Trial(day, first_seed, faults, coordination)
+    membership = _membership(trial)
     nodes = (*membership.validators, *membership.followers)
     check_faults(faults, nodes, membership.buses, str(faults_path))
     if not day.flexible:
         raise InputError(
             [Finding(scenario, "has no flexible devices", "there is nothing to simulate")]
         )
-    warnings = print_warnings(loaded.remarks)
+    warnings = print_warnings((*loaded.remarks, *_unused_keys(trial, str(faults_path))))
     if not as_json:
         click.echo(f"seed {first_seed}: simulating {len(nodes)} processes", err=True)
     if runs > 1:
-        trials = [_Trial(day, first_seed + offset, faults) for offset in range(runs)]
+        trials = [replace(trial, seed=first_seed + offset) for offset in range(runs)]
         return _simulate_all(trials, workers, warnings, as_json=as_json)
-    result = _simulate_trial(_Trial(day, first_seed, faults))
+    result = _simulate_trial(trial)
     if as_json:
-        click.echo(json.dumps({**_summary(result, faults), "remarks": warnings}))
+        click.echo(json.dumps({**_summary(result, trial), "remarks": warnings}))
     else:
         _print_result(result, loaded.currency)
     return 0 if _is_successful(result) else 1
@@ -148,15 +164,31 @@ class _Trial:
     day: Day
     seed: int
     faults: Faults
+    coordination: str = "exchange"
+
+
+def _membership(trial: _Trial) -> LedgerMembership:
+    if trial.coordination == "exchange":
+        return membership_for(trial.day, trial.faults)
+    return roster_for(trial.day, trial.faults, cast("Coordination", trial.coordination)).membership
+
+
+def _unused_keys(trial: _Trial, path: str) -> list[Finding]:
+    if trial.coordination == "exchange" or trial.faults.site_processes == Faults().site_processes:
+        return []
+    return [Finding(f"{path}, key site_processes", "is ignored: each site has its own process")]
 
 
 def _simulate_trial(trial: _Trial) -> SimulatedDay:
     faults, attest = trial.faults, None
     if faults.attested:
         invalid_evidence = {entry.node: entry.kind for entry in faults.evidence}
-        validators = membership_for(trial.day, faults).validators
+        validators = _membership(trial).validators
         attest = simulate_attestation(invalid_evidence, validators, trial.seed)
-    return simulate_day(trial.day, trial.seed, faults, attest=attest)
+    if trial.coordination == "exchange":
+        return simulate_day(trial.day, trial.seed, faults, attest=attest)
+    coordination = cast("Coordination", trial.coordination)
+    return simulate_neighbour_day(trial.day, trial.seed, faults, coordination, attest=attest)
 
 
 def _is_successful(simulated: SimulatedDay) -> bool:
@@ -176,7 +208,7 @@ def _simulate_all(
             if job.result is None:
                 failures[job.name] = job.error
             else:
-                summaries[job.name] = _summary(job.result, trials[0].faults)
+                summaries[job.name] = _summary(job.result, trials[0])
                 if not _is_successful(job.result):
                     failures[job.name] = "; ".join([job.result.outcome, *job.result.violations])
             advance()
@@ -203,7 +235,7 @@ def _read_faults(path: Path | None) -> Faults:
     return load(text, Faults, str(path))
 
 
-def _summary(simulated: SimulatedDay, faults: Faults) -> dict[str, Any]:
+def _summary(simulated: SimulatedDay, trial: _Trial) -> dict[str, Any]:
     """Return the JSON object of one simulated run.
 
     ``violations`` are the protocol properties that did not hold. ``steps`` counts the sets of
@@ -211,10 +243,14 @@ def _summary(simulated: SimulatedDay, faults: Faults) -> dict[str, Any]:
     ``refused_evidence`` lists the processes whose attestation the validators rejected.
     """
     result = simulated.result
-    return {
+    summary = {
         "seed": simulated.seed,
         "digest": simulated.digest,
-        "faults": msgspec.to_builtins(faults),
+        "faults": msgspec.to_builtins(trial.faults),
+        "coordination": trial.coordination,
+        "traffic": "measured",
+        "messages": simulated.traffic[0],
+        "bytes": simulated.traffic[1],
         "outcome": simulated.outcome,
         "violations": list(simulated.violations),
         "events": simulated.step_count,
@@ -227,6 +263,9 @@ def _summary(simulated: SimulatedDay, faults: Faults) -> dict[str, Any]:
         "refused_evidence": simulated.rejected,
         "replaced_workers": list(result.dropped_workers) if result is not None else [],
     }
+    if isinstance(result, NeighbourResult):
+        summary |= {"reasons": result.faults, "settlement": {"lines": lines_json(result.lines)}}
+    return summary
 
 
 def _print_result(simulated: SimulatedDay, currency: str) -> None:
@@ -235,8 +274,11 @@ def _print_result(simulated: SimulatedDay, currency: str) -> None:
     if result is not None and result.cost is not None:
         click.echo(f"cost        {result.cost:,.2f} {currency}")
     if result is not None:
-        click.echo(f"iterations  {result.iterations}, {result.steps} steps on the ledger")
-        click.echo(f"excluded    {', '.join(result.excluded) or 'nobody'}")
+        steps, excluded = f", {result.steps} steps on the ledger", list(result.excluded)
+        if isinstance(result, NeighbourResult):
+            steps, excluded = "", [f"{bus} ({fault})" for bus, fault in result.faults.items()]
+        click.echo(f"iterations  {result.iterations}{steps}")
+        click.echo(f"excluded    {', '.join(excluded) or 'nobody'}")
         click.echo(f"replaced    {', '.join(dict.fromkeys(result.dropped_workers)) or 'nobody'}")
     for node, reason in simulated.rejected.items():
         click.echo(f"refused     {node}: {reason}")

@@ -35,6 +35,8 @@ COMMITTEE: Final = "committee"
 """The value of ``scheme`` in a deployment that computes statistics instead of plans."""
 MPC_SCHEMES: Final = ("sealed", COMMITTEE)
 """The schemes that use MPC, listed here so that no numerical library has to be loaded."""
+COORDINATIONS: Final = ("neighbour", "published")
+"""The values of ``coordination``."""
 Ledger = Literal["embedded", "cometbft"]
 LEDGERS: Final[tuple[Ledger, ...]] = ("embedded", "cometbft")
 COMETBFT_PORT_OFFSET: Final = 500
@@ -102,6 +104,9 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
         The format version, which is 1, and the name of the deployment.
     scheme
         ``sealed``, ``masked`` or ``committee``.
+    coordination
+        For a masked day without an operator: how neighbours agree, ``neighbour`` or ``published``.
+        Each process then reads only its own folder. If empty, the operator coordinates.
     scenario
         A bundled scenario, or a folder relative to this file. It is unused if there is a file of
         public parameters. A committee has none.
@@ -136,6 +141,7 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     timeout_s
         The time for which an MPC party waits for a site or for another party. It waits three times
         as long for a lost party to return. It must be longer than a process takes to restart.
+        Without an operator, validators exclude a site that is silent for half of it.
     service_offset
         Any value but 0 turns real-time control and billing on.
     min_group_size
@@ -192,6 +198,7 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     scenario: str = ""
     scheme: str = "masked"
+    coordination: str = ""
     ledger: Ledger = "embedded"
     degree: int | None = None
     degree_min: int | None = None
@@ -260,7 +267,9 @@ def parties_needed(deployment: DeploymentFile) -> int:
     return count - is_four
 
 
-def check_role_counts(counts: dict[str, int], where: str) -> Iterator[Finding]:
+def check_role_counts(
+    counts: dict[str, int], where: str, *, has_operator: bool = True
+) -> Iterator[Finding]:
     """Yield the errors in the number of processes of each role."""
     validators, parties = counts.get("validator", 0), counts.get("party", 0)
     if validators and (validators < VALIDATORS_MIN or validators % 3 != 1):
@@ -273,7 +282,10 @@ def check_role_counts(counts: dict[str, int], where: str) -> Iterator[Finding]:
     if not counts.get("site"):
         yield Finding(where, "no process runs sites", "use at least 1")
     operators = counts.get("operator", 0)
-    if operators > 1 or (validators and not operators):
+    if not has_operator:
+        if operators or parties:
+            yield Finding(where, "neighbours plan without an operator or parties", "use none")
+    elif operators > 1 or (validators and not operators):
         yield Finding(where, f"{operators} operators", "exactly one is needed")
 
 
@@ -312,10 +324,11 @@ def _check_deployment(deployment: DeploymentFile, where: str) -> Iterator[Findin
     if deployment.scheme == COMMITTEE:
         yield from check_committee_roles(counts, where)
     else:
-        yield from check_role_counts(counts, where)
+        yield from check_role_counts(counts, where, has_operator=not deployment.coordination)
         if not deployment.scenario:
             yield Finding(f"{where}, key scenario", "is missing")
     yield from _check_parameter_file(deployment, where)
+    yield from _check_coordination(deployment, where)
     if deployment.ledger == "cometbft":
         yield from check_cometbft_ports(deployment.process, f"{where}, key ledger")
     yield from gate_closure.check_schedule(deployment, where)
@@ -344,6 +357,22 @@ def _check_deployment(deployment: DeploymentFile, where: str) -> Iterator[Findin
         yield Finding(f"{where}, key risk", "needs live control", "set service_offset")
     if deployment.service_offset:
         yield from _check_services(deployment, counts.get("party", 0), where)
+
+
+def _check_coordination(deployment: DeploymentFile, where: str) -> Iterator[Finding]:
+    if not deployment.coordination:
+        return
+    location = f"{where}, key coordination"
+    if deployment.coordination not in COORDINATIONS:
+        advice = f"give {' or '.join(COORDINATIONS)}, or remove it"
+        yield Finding(location, f"is {deployment.coordination!r}", advice)
+    if deployment.scheme != "masked" or deployment.gate_closure_time:
+        yield Finding(location, "is for a masked deployment that plans one day at a time")
+    if deployment.ledger != "embedded":
+        yield Finding(location, "needs the embedded ledger")
+    for entry in deployment.process:
+        if entry.role == "site" and (len(entry.buses) != 1 or entry.port is None):
+            yield Finding(location, f"needs exactly one bus and a port for {entry.node}")
 
 
 def _check_sources(deployment: DeploymentFile, where: str) -> Iterator[Finding]:

@@ -123,7 +123,12 @@ def inputs_text(
 
 
 def readme_text(
-    name: str, scenario: str, processes: Sequence[ProcessEntry], *, has_private_data: bool
+    name: str,
+    scenario: str,
+    processes: Sequence[ProcessEntry],
+    *,
+    has_private_data: bool,
+    has_operator: bool = True,
 ) -> str:
     """Return the README of a new deployment folder."""
     rows = "\n".join(
@@ -132,6 +137,7 @@ def readme_text(
         f"| {len(entry.buses) or ''} |"
         for entry in processes
     )
+    note = _PRIVATE_DATA_NOTE if has_private_data else _SHARED_DATA_NOTE
     return f"""# Deployment {name}
 
 Scenario: {scenario}.
@@ -150,7 +156,7 @@ Scenario: {scenario}.
 - `authority/` signs the first certificates. It belongs on the operator's host only.
 - `attestation.toml` is the policy against which the evidence of other processes is checked.
 - `state/` holds encrypted journals and audit logs. The processes create it when they start.
-{_PRIVATE_DATA_NOTE if has_private_data else _SHARED_DATA_NOTE}
+{note if has_operator else _OWN_FOLDER_NOTE}
 ## Next steps
 
 1. `veilgrid up .` starts all processes whose keys are here. `veilgrid node nodes/NODE.toml` starts
@@ -170,6 +176,11 @@ can issue a certificate for any name. Attestation by software, if the policy acc
 
 _SHARED_DATA_NOTE: Final = """\
 - Every process reads the whole scenario, so give it to nobody who must not see the bids.
+"""
+_OWN_FOLDER_NOTE: Final = """\
+- `sites/NODE/` holds all that a process knows of the day, and no process reads the scenario. A site
+  has its own devices, load and lines there, and a validator the network and the sites' forecasts.
+  **If NODE runs on another host, it goes only there: remove the copy here.**
 """
 _PRIVATE_DATA_NOTE: Final = """\
 - `register.day` holds the public parameters: the network, the tariff, and the kinds and power range

@@ -2,7 +2,7 @@
 
 import hashlib
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -27,6 +27,9 @@ PUBLIC_SCENARIO_FOLDER: Final = "public"
 QUERIES_FILE: Final = "committee.toml"
 """The file with the queries and meters of a long-running MPC service (a *committee*)."""
 
+InputsOfProcess = Callable[[str, Sequence[str], int], Mapping[str, bytes]]
+"""Returns the files of a process's own folder, given its role, its buses and the run's number."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NextDay:
@@ -42,6 +45,8 @@ class NextDay:
         The encoded public parameters; empty unless the day is planned under MPC.
     scenario_files_for
         With public parameters: returns the scenario files for the owner of some buses, by name.
+    inputs_for
+        For a masked day without an operator: returns the files of each process.
     inputs_text
         The text of a new ``inputs.toml``, with which the operator publishes prices and limits every
         day (the *daily inputs*). If it is empty, that setting does not change.
@@ -51,6 +56,7 @@ class NextDay:
     buses: tuple[str, ...]
     encoded_parameters: bytes = b""
     scenario_files_for: Callable[[tuple[str, ...]], Mapping[str, bytes]] | None = None
+    inputs_for: InputsOfProcess | None = None
     inputs_text: str = ""
 
 
@@ -101,6 +107,10 @@ def write_next_day(folder: Path, day: NextDay) -> DeploymentFile:
                 if entry.buses:
                     write_template(folder, entry.node, day.scenario_files_for(entry.buses))
             write_public(folder / PUBLIC_PARAMETERS_FILE, day.encoded_parameters)
+        if day.inputs_for is not None:
+            for entry in deployment.process:
+                files = day.inputs_for(entry.role, entry.buses, deployment.run + 1)
+                write_template(folder, entry.node, files)
         text = set_toml_keys(path.read_text(encoding="utf-8"), keys)
         write_public(path, text.encode())
     except OSError as error:

@@ -44,6 +44,7 @@ from veilgrid.deploy.members.rules import check_rules
 from veilgrid.deploy.next_day import (
     PUBLIC_PARAMETERS_FILE,
     PUBLIC_SCENARIO_FOLDER,
+    InputsOfProcess,
     write_public_scenario,
 )
 from veilgrid.deploy.service.billing.contracts import MEMBERS_FILE
@@ -98,6 +99,9 @@ class DeploymentSpec:
         The public parameters of the MPC. If empty, every process reads the whole scenario.
     scenario_files_for
         With public parameters: returns the scenario files for the owner of some buses, by name.
+    coordination, inputs_for
+        For a masked day without an operator: how neighbours agree, and a function that returns the
+        files of a process's own folder.
     requests
         The request files of organisations with their own keys; their processes add to ``counts``.
     inputs_text
@@ -127,6 +131,8 @@ class DeploymentSpec:
     scheme: str = ""
     encoded_parameters: bytes = b""
     scenario_files_for: Callable[[tuple[str, ...]], Mapping[str, bytes]] | None = None
+    coordination: str = ""
+    inputs_for: InputsOfProcess | None = None
     requests: tuple[Path, ...] = ()
     inputs_text: str = ""
     services: Mapping[str, object] = field(default_factory=dict)
@@ -184,7 +190,10 @@ def add(folder: Path, entry: ProcessEntry, valid_days: float) -> ProcessEntry:
     ]
     if (entry.role == "site") != bool(entry.buses):
         findings.append(Finding("--bus", "is required for the role site, and only for it"))
-    if entry.role in ("validator", "operator", "coordinator"):
+    if keys.deployment().coordination:
+        advice = "every process has its part of the day; start again with `init`"
+        findings.append(Finding("--role", "no process can be added without an operator", advice))
+    elif entry.role in ("validator", "operator", "coordinator"):
         advice = "there are 3f + 1 validators and one of the other roles; start again with `init`"
         findings.append(Finding("--role", f"{entry.role} cannot be added alone", advice))
     if findings:
@@ -216,7 +225,7 @@ def _check(spec: DeploymentSpec, requests: Sequence[SigningRequest]) -> None:
     requested_entries = [requested.entry for request in requests for requested in request.processes]
     totals = Counter({str(role): count for role, count in spec.counts.items()})
     totals.update(process.role for process in requested_entries)
-    findings = list(check_role_counts(totals, "processes"))
+    findings = list(check_role_counts(totals, "processes", has_operator=not spec.coordination))
     findings += _request_conflicts(spec, requested_entries)
     findings += [
         Finding(f"--{role}s", f"is {count}", "0 or more")
@@ -242,7 +251,9 @@ def _check(spec: DeploymentSpec, requests: Sequence[SigningRequest]) -> None:
         findings.append(Finding("--scheme", f"{spec.scheme} without processes of role {needed}"))
     if not totals["party"] and not totals["validator"]:
         findings.append(Finding("processes", "neither parties nor validators", "use 3 parties"))
-    listening = sum(count for role, count in spec.counts.items() if role != "site")
+    listening = sum(
+        count for role, count in spec.counts.items() if role != "site" or spec.coordination
+    )
     listening = max(listening, DAILY_INPUTS_PORT_OFFSET if spec.inputs_text else 0)
     if not 1024 <= spec.base_port <= PORT_MAX - listening:
         allowed = f"1024 … {PORT_MAX - listening}"
@@ -324,6 +335,8 @@ def _write_files(
         )
         if process.buses and spec.encoded_parameters and spec.scenario_files_for is not None:
             write_template(folder, process.node, spec.scenario_files_for(process.buses))
+        if spec.inputs_for is not None:
+            write_template(folder, process.node, spec.inputs_for(process.role, process.buses, 1))
     if spec.encoded_parameters:
         write_public(folder / PUBLIC_PARAMETERS_FILE, spec.encoded_parameters)
     if spec.inputs_text and spec.scenario_files_for is not None:
@@ -342,7 +355,11 @@ def _write_files(
     write_new(
         folder / "README.md",
         readme_text(
-            spec.name, spec.scenario, processes, has_private_data=bool(spec.encoded_parameters)
+            spec.name,
+            spec.scenario,
+            processes,
+            has_private_data=bool(spec.encoded_parameters),
+            has_operator=not spec.coordination,
         ),
     )
     write_services(folder, local_nodes, final_folder)
@@ -370,7 +387,10 @@ def _local_entries(spec: DeploymentSpec, requests: Sequence[SigningRequest]) -> 
     }
     vacant = [bus for bus in spec.buses if bus not in taken]
     for number, buses in enumerate(_split_evenly(vacant, sites), 1):
-        entries.append(ProcessEntry(node=f"site-{number}", role="site", verify_key="", buses=buses))
+        entry = ProcessEntry(node=f"site-{number}", role="site", verify_key="", buses=buses)
+        if spec.coordination:  # Its neighbours connect to it.
+            entry = msgspec.structs.replace(entry, host=spec.host, port=port + number - 1)
+        entries.append(entry)
     return entries
 
 
@@ -391,6 +411,8 @@ def _deployment_text(spec: DeploymentSpec, processes: Sequence[ProcessEntry]) ->
         f"scenario = {toml_string(spec.scenario)}",
         f"scheme = {toml_string(spec.effective_scheme)}",
     ]
+    if spec.coordination:
+        lines.append(f"coordination = {toml_string(spec.coordination)}  # without an operator")
     if spec.encoded_parameters:
         digest = hashlib.sha256(spec.encoded_parameters).hexdigest()
         lines.append(
@@ -424,11 +446,12 @@ def _node_file(process: ProcessEntry, spec: DeploymentSpec, status: str) -> Node
             else str(spec.software_root.absolute())
         )
     state = f"../state/{node}"
+    has_data = spec.coordination or (process.buses and spec.encoded_parameters)
     return NodeFile(
         format=FORMAT,
         node=node,
         state=state,
-        data=f"../{SITES_FOLDER}/{node}" if process.buses and spec.encoded_parameters else "",
+        data=f"../{SITES_FOLDER}/{node}" if has_data else "",
         software_root=root,
         sealed=spec.is_sealed,
         status=status,

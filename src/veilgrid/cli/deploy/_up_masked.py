@@ -2,16 +2,20 @@
 
 In this scheme, untrusted workers solve randomly transformed ADMM subproblems of the *sites* (the
 loads and devices at each bus), and the validators of a ledger verify the solutions. The community's
-operator coordinates. A *step* is one such solution of all subproblems: an ADMM iteration or a check
-of the optimality gap.
+operator coordinates, or neighbours agree without one. A *step* is one such solution of all
+subproblems: an ADMM iteration or a check of the optimality gap.
 """
 
 from pathlib import Path
+from typing import cast
 
 from veilgrid.cli.deploy._up_local import local_run
+from veilgrid.coordination.neighbour.stopping import Coordination
 from veilgrid.deploy.local.masked import ProcessCounts, running_processes
+from veilgrid.deploy.local.neighbour import running_neighbours
 from veilgrid.errors import Finding, InputError
 from veilgrid.masked.messages import StepEnded
+from veilgrid.masked.neighbour.inputs import DayInputs
 from veilgrid.scenario.scenario import Scenario
 
 _DAY_TIMEOUT_S = 1800.0
@@ -38,6 +42,37 @@ def up_masked(
     with (
         local_run(scenario, out, once=once, as_json=as_json) as run,
         running_processes(day, counts, on_exit=run.show_exit) as running,
+    ):
+        run.show_processes(running.deployment, role_to_kill="validator")
+        running.wait(_DAY_TIMEOUT_S, show_step)
+        result = running.result
+        payload = None if result is None else {**result.as_json(), "seconds": running.seconds}
+        run.finish(running.deployment, payload)
+    return run.exit_code
+
+
+def up_neighbours(
+    scenario: Scenario,
+    coordination: str,
+    validators: int,
+    workers: int,
+    out: Path | None,
+    *,
+    once: bool,
+    as_json: bool,
+) -> int:
+    """Plan a day without an operator, show its progress and return the exit code."""
+    day = scenario.day()
+    _check_counts(validators, workers, len(day.sites), len(day.flexible))
+    inputs = DayInputs(day, cast("Coordination", coordination), validators, workers)
+
+    def show_step(step: StepEnded) -> None:
+        residuals = {"primal": step.primal, "dual": step.dual}
+        run.write_event("iteration", source="substation", iteration=step.step, **residuals)
+
+    with (
+        local_run(scenario, out, once=once, as_json=as_json) as run,
+        running_neighbours(inputs, on_exit=run.show_exit) as running,
     ):
         run.show_processes(running.deployment, role_to_kill="validator")
         running.wait(_DAY_TIMEOUT_S, show_step)

@@ -18,7 +18,7 @@ from collections import Counter
 from collections.abc import Collection
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, get_args
+from typing import TYPE_CHECKING, Any, cast, get_args
 from zoneinfo import ZoneInfo, available_timezones
 
 import click
@@ -29,7 +29,12 @@ from veilgrid.billing.terms_input import parse_amount, parse_community_price
 from veilgrid.cli.deploy.charter import pack_bundles
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.deploy import scaffold
-from veilgrid.deploy.deployment_file import GROUP_SIZE_MIN, PARTIES_MAX, POWER_LIMIT_KW
+from veilgrid.deploy.deployment_file import (
+    COORDINATIONS,
+    GROUP_SIZE_MIN,
+    PARTIES_MAX,
+    POWER_LIMIT_KW,
+)
 from veilgrid.deploy.enrolment import BUNDLE_SUFFIX, BUNDLES_FOLDER, read_request
 from veilgrid.deploy.folder_files import FIXED_TARIFF, inputs_text
 from veilgrid.deploy.keys import KeyFolder
@@ -37,6 +42,7 @@ from veilgrid.deploy.member_data import SITES_FOLDER, unchanged_folder_notices
 from veilgrid.deploy.next_day import (
     PUBLIC_PARAMETERS_FILE,
     PUBLIC_SCENARIO_FOLDER,
+    InputsOfProcess,
     NextDay,
     write_next_day,
 )
@@ -59,6 +65,9 @@ from veilgrid.pki import VALID_DAYS
 from veilgrid.plan.schemes import MPC_SCHEME, uses_mpc
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
+
+if TYPE_CHECKING:
+    from veilgrid.coordination.neighbour.stopping import Coordination
 
 _RECOMMENDED_PARTIES = 4
 _COMMUNITY_OPTIONS = ("prices", "community_price", "join_approvals", "notice_days")
@@ -91,6 +100,13 @@ _GRID_ENERGY_WARNING = Finding(
     type=click.Choice(SCHEMES),
     help="Scheme that protects the sites' data: sealed (MPC) or masked (transformed subproblems). "
     "Default: masked, or sealed with --request, --prices, --community-price or --validators 0.",
+)
+@click.option(
+    "--coordination",
+    type=click.Choice(["exchange", *COORDINATIONS]),
+    default="exchange",
+    help="ADMM variant. With neighbour or published, a masked deployment has no operator, and each "
+    "site has its own process and folder. Default: exchange.",
 )
 @click.option("--parties", type=int, help="Number of MPC parties, 3 to 7; 4 are recommended.")
 @click.option("--validators", type=int, help="Number of validators, 3f + 1. Default: 4 if masked.")
@@ -289,6 +305,7 @@ def init(
     name: str | None,
     sites: int,
     scheme: str | None,
+    coordination: str,
     parties: int | None,
     validators: int | None,
     ledger: Ledger,
@@ -322,6 +339,8 @@ def init(
 
       veilgrid init my-grid --sites 4 --validators 4 --workers 2 --scenario six-bus
 
+      veilgrid init my-grid --scheme masked --coordination neighbour --scenario six-bus
+
       veilgrid init my-grid --scheme sealed --parties 4
 
       veilgrid init my-grid --scheme sealed --request coop.request --closes 12:00
@@ -353,6 +372,7 @@ def init(
     ):
         parties = _RECOMMENDED_PARTIES
     counts = _counts(not uses_mpc(scheme), sites, parties, validators, workers)
+    counts |= _counts_between_neighbours(context, scheme, len(buses))
     for role in ("operator", "party", "validator", "worker"):
         counts[role] = max(
             counts[role] - len([entry for entry in requested if entry.role == role]), 0
@@ -382,6 +402,8 @@ def init(
         if uses_mpc(scheme)
         else b"",
         scenario_files_for=lambda buses: loaded.own_part(buses).files(),
+        coordination=coordination if coordination in COORDINATIONS else "",
+        inputs_for=_inputs_of_processes(loaded, coordination),
         requests=requests,
         inputs_text=sources if has_daily_inputs else "",
         services=services,
@@ -447,6 +469,7 @@ def _next_day(
         buses=tuple(str(site.name) for site in loaded.day().sites),
         encoded_parameters=_public_parameters(loaded, is_daily) if is_sealed else b"",
         scenario_files_for=(lambda buses: loaded.own_part(buses).files()) if is_sealed else None,
+        inputs_for=_inputs_of_processes(loaded, before.coordination),
         inputs_text=inputs_text(prices) if prices else "",
     )
     after = write_next_day(folder, day)
@@ -470,11 +493,47 @@ def _next_day(
         click.echo(
             f"{folder / SITES_FOLDER}/NODE is for the owner of NODE, who enters its own data there"
         )
+    if before.coordination:
+        click.echo(f"copy {folder / SITES_FOLDER}/NODE to the host of NODE only")
     if bundles:
         click.echo(f"{folder / BUNDLES_FOLDER} has one file for each organisation: `veilgrid join`")
     if not after.gate_closure_time:
         click.echo("then restart the processes")
     return 0
+
+
+def _counts_between_neighbours(
+    context: click.Context, scheme: str, bus_count: int
+) -> dict[Role, int]:
+    """Return the numbers of processes that differ without an operator; reject what needs one."""
+    options = context.params
+    if options["coordination"] not in COORDINATIONS:
+        return {}
+    conflicts = {
+        "the scheme sealed": uses_mpc(scheme),
+        "--closes": options["closes"],
+        "--request": options["requests"],
+        "--ledger cometbft": options["ledger"] != "embedded",
+        f"--sites {options['sites']}, since each of the {bus_count} sites has its own process": (
+            "sites" in _given_options(context) and options["sites"] != bus_count
+        ),
+    }
+    location = f"--coordination {options['coordination']}"
+    if conflicting := [name for name, is_given in conflicts.items() if is_given]:
+        raise InputError(
+            Finding(location, f"cannot be combined with {name}", "leave one of them out")
+            for name in conflicting
+        )
+    return {"operator": 0, "site": bus_count}
+
+
+def _inputs_of_processes(loaded: Scenario, coordination: str) -> InputsOfProcess | None:
+    """Divide a day among the processes, if they plan it without an operator."""
+    if coordination not in COORDINATIONS:
+        return None
+    from veilgrid.masked.neighbour.inputs import DayInputs
+
+    return DayInputs(loaded.day(), cast("Coordination", coordination)).files
 
 
 def _in_zone(scenario: Scenario, zone: str, is_chosen: bool) -> Scenario:
@@ -661,6 +720,7 @@ def _summary(
         "path": str(folder),
         "name": spec.name,
         "scenario": spec.scenario,
+        "coordination": spec.coordination or "exchange",
         "software_accepted": spec.is_software_accepted,
         "sealed": spec.is_sealed,
         "processes": [

@@ -10,7 +10,9 @@ Under ``sealed``, *parties* do so by secure multi-party computation (MPC). Under
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 
+from veilgrid.deploy.deployment_file import COORDINATIONS
 from veilgrid.deploy.node.supervise import is_deployment, results_folder, run_host
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario import BUNDLED_DAY
@@ -24,6 +26,13 @@ from veilgrid.scenario import BUNDLED_DAY
     default="masked",
     help="Scheme that protects the sites' data: sealed (MPC) or masked (transformed subproblems). "
     "Default: masked.",
+)
+@click.option(
+    "--coordination",
+    type=click.Choice(["exchange", *COORDINATIONS]),
+    default="exchange",
+    help="ADMM variant (masked only). With neighbour or published there is no operator, and each "
+    "site has its own process. Default: exchange.",
 )
 @click.option(
     "--validators",
@@ -61,6 +70,7 @@ from veilgrid.scenario import BUNDLED_DAY
 def up(
     scenario: str,
     scheme: str,
+    coordination: str,
     validators: int,
     workers: int,
     parties: int,
@@ -84,6 +94,8 @@ def up(
 
       veilgrid up six-bus --scheme sealed
 
+      veilgrid up six-bus --coordination neighbour
+
       veilgrid up my-feeder/2026-06-01 --out runs/day --once
 
       veilgrid up my-grid
@@ -102,12 +114,21 @@ def up(
         advice = "leave it out, or name a folder created by `veilgrid init --closes`"
         raise InputError([Finding("--rehearse", "is for deployments that plan every day", advice)])
     # Imported here, so that the supervisor of a deployment does not load the numerical libraries.
-    from veilgrid.cli.deploy._up_masked import up_masked
+    from veilgrid.cli.deploy._up_masked import up_masked, up_neighbours
     from veilgrid.cli.deploy._up_sealed import up_sealed
-    from veilgrid.plan.schemes import SCHEMES
+    from veilgrid.plan.schemes import SCHEMES, get_scheme
     from veilgrid.scenario.folders import open_scenario
 
+    is_between_neighbours = get_scheme(scheme, coordination).is_between_neighbours
     loaded = open_scenario(scenario)
+    if is_between_neighbours:
+        source = click.get_current_context().get_parameter_source("site_processes")
+        if source is ParameterSource.COMMANDLINE and site_processes != len(loaded.network.buses):
+            problem = "cannot be chosen, since each site has its own process"
+            raise InputError([Finding("--sites", problem, "leave it out")])
+        return up_neighbours(
+            loaded, coordination, validators, workers, out, once=once, as_json=as_json
+        )
     if SCHEMES[scheme].uses_mpc:
         return up_sealed(loaded, parties, site_processes, out, once=once, as_json=as_json)
     return up_masked(loaded, validators, workers, site_processes, out, once=once, as_json=as_json)

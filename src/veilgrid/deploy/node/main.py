@@ -621,7 +621,7 @@ def _result_json(
 ) -> dict[str, Any]:
     identity = {"node": settings.me.node, "role": settings.me.role, "day": day}
     if isinstance(outcome, DayResult):
-        return {**identity, **outcome.as_json()}
+        return {**identity, **outcome.as_json(), **({"sites": plan} if plan else {})}
     public = getattr(outcome, "public", {})
     details = {"unrecorded": public["unrecorded"]} if "unrecorded" in public else {}
     certificate = public.get("certificate") or {}

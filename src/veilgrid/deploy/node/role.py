@@ -113,7 +113,7 @@ def ledger_membership(
     """
     return LedgerMembership(
         day=run_name(settings, name),
-        operator=nodes_with_role(settings, "operator")[0],
+        operator=next(iter(nodes_with_role(settings, "operator")), ""),
         validators=nodes_with_role(settings, "validator"),
         workers=nodes_with_role(settings, "worker"),
         buses=tuple(buses),

@@ -8,6 +8,7 @@ from collections.abc import Collection
 
 from veilgrid.deploy.node.intraday_replan import fix_elapsed_intervals
 from veilgrid.deploy.node.masked_roles import build_masked_role
+from veilgrid.deploy.node.neighbour_roles import build_neighbour_role
 from veilgrid.deploy.node.role import ProcessRole
 from veilgrid.deploy.node.sealed_roles import build_sealed_role
 from veilgrid.deploy.settings import Settings
@@ -27,6 +28,8 @@ def build_process_role(settings: Settings, excluded: Collection[str] = ()) -> Pr
     """
     if uses_mpc(settings.deployment.scheme):
         return build_sealed_role(settings, excluded)
+    if settings.deployment.coordination:
+        return build_neighbour_role(settings)
     scenario = open_scenario(settings.scenario)
     base_mva = scenario.network.base_mva
     return build_masked_role(

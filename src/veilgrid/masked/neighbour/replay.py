@@ -116,11 +116,6 @@ class Replay:
         self._closed: set[str] = set()
         self._advance()
 
-    @property
-    def is_complete(self) -> bool:
-        """True if all agents have ended, and every site has committed to the log that was used."""
-        return len(self.answers) == len(self._agents) and len(self._closed) == len(self.logs)
-
     def add_part(self, part: LogPart) -> None:
         """Take a part of a log, from the site or from another validator, and replay it."""
         log = self.logs.get(part.site)

@@ -48,7 +48,7 @@ class NeighbourResult(DayResult, frozen=True, tag=True):
     def as_json(self) -> dict[str, object]:
         """Return the JSON object that ``veilgrid up`` and ``veilgrid node`` write."""
         settlement = {"lines": lines_json(self.lines)}
-        document = super().as_json() | {"faults": self.faults, "settlement": settlement}
+        document = super().as_json() | {"reasons": self.faults, "settlement": settlement}
         if not self.demand_p:
             document["ac_check"] = {"passed": self.is_ac_passed}
         return document

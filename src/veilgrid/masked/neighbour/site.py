@@ -193,7 +193,7 @@ class Site:
                 return self._on_message(message)
             case TimerFired(name) if name == START:
                 masking = Compute(_PREPARE, self._build_solver, (self._seed.seed,))
-                return [Persist(self._seed, (MaskSeed,)), *self.ledger.start(), masking]
+                return [Persist(self._seed), *self.ledger.start(), masking]
             case TimerFired(name) if name == RETRY_TIMER:
                 return [*self.ledger.request_records(), *self._retry()]
             case Computed(job, solver) if job == _PREPARE:

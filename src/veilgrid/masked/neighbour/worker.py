@@ -30,6 +30,7 @@ from veilgrid.masked.masking.dense_solver import DUAL_MAX, GAP_MAX, PRIMAL_MAX, 
 from veilgrid.masked.masking.transform import MaskedProblem, linear_digest
 from veilgrid.masked.messages import FetchProblem, ProblemData, SolutionMessage
 from veilgrid.masked.neighbour.messages import MaskedTask
+from veilgrid.masked.neighbour.result import summarise
 from veilgrid.masked.task import SolveTask, TaskSolver, WorkerSolution, with_linear
 from veilgrid.masked.worker import decode_problem
 from veilgrid.signature import SupportsSigning
@@ -112,7 +113,7 @@ class Worker:
         if result is None or self._has_ended:
             return []
         self._has_ended = True
-        return [Decide(result)]
+        return [Decide(summarise(self.membership, self.ledger.view, result))]
 
     def _on_request(self, site: str, request: MaskedTask) -> list[Effect]:
         customer = self._customers[site]

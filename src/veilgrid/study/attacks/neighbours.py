@@ -109,15 +109,19 @@ def run_strategy(
         explanation = f"{reasons or 'no rule was broken'}; the day then ended as {plan.status}"
         return setting.standalone_result(case, outcome, explanation, plan, culprit)
     gain = setting.gain(plan)
+    cost = setting.day.cost(plan.setpoints)
+    root = setting.day.network.tree.root
+    if plan.excluded == (root,) and root not in setting.day.flexible:
+        # Its stand-in has the same data, so this was the honest day again, up to the masks.
+        gain = 0.0
+        cost = setting.honest_cost
     explanation = "validators have found that every message follows from the registered bids"
     outcome = AttackOutcome.PREVENTED
     if faults:
         explanation = f"validators excluded {culprit}: {reasons}; it pays as if it stood alone"
-        if any(fault == "silent" for fault, _ in faults.values()):
-            outcome = AttackOutcome.CONTAINED
+        outcome = AttackOutcome.CONTAINED
     if setting.is_gain(gain):
         outcome = AttackOutcome.SUCCEEDED
-    cost = setting.day.cost(plan.setpoints)
     return setting.result(case, outcome, explanation, gain=gain, cost=cost, culprit=culprit)
 
 

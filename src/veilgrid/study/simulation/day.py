@@ -83,13 +83,15 @@ class SimulatedDay:
     digest
         A digest of all simulated events. The same scenario, seed and faults give the same digest.
     outcome
-        The operator's status, or ``stalled``.
+        The final status, or ``stalled``.
     violations
         Descriptions of the properties that were violated.
     step_count, crash_count, seconds
         The numbers of simulated events and crashes, and the simulated time.
     rejected
         The participants whose evidence a quorum of validators rejected, with the reasons.
+    traffic
+        The messages and bytes that were sent, including those that were lost.
     """
 
     seed: int
@@ -101,6 +103,7 @@ class SimulatedDay:
     crash_count: int
     seconds: float
     rejected: dict[str, str] = field(default_factory=dict)
+    traffic: tuple[int, int] = (0, 0)
 
 
 class SettlementChecker(Checker):
@@ -154,11 +157,12 @@ def membership_for(day: Day, faults: Faults, *, is_attested: bool = False) -> Le
         timeouts=TIMEOUTS,
     )
     names = (*without_keys.validators, *without_keys.followers)
-    keys = {name: _signer(name).verify_key for name in names}
+    keys = {name: simulated_signer(name).verify_key for name in names}
     return msgspec.structs.replace(without_keys, keys=keys, is_attested=is_attested)
 
 
-def _signer(name: str) -> Signer:
+def simulated_signer(name: str) -> Signer:
+    """Return the key of a simulated process, which follows from its name."""
     return Signer(Secret(hashlib.sha256(b"simulated key of " + name.encode()).digest()))
 
 
@@ -230,22 +234,12 @@ def simulate_day(
     if attest is not None:
         attested_nodes = [*membership.validators, *membership.followers[1:]]
         for name in attested_nodes:
-            factories[NodeId(name)] = _add_attestation(
+            factories[NodeId(name)] = add_attestation(
                 factories[NodeId(name)], name, membership, attest
             )
     adversaries = {adversary.node for adversary in faults.liar}
-    honest = [NodeId(name) for name in membership.validators if name not in adversaries]
     honest_sites = [client_of(bus) for bus in membership.buses if client_of(bus) not in adversaries]
-    seeds = MaskSeedChecker()
-    violations: list[str] = []
-    checkers: list[Checker] = [
-        SameOutcomes(
-            _confirmed_sequence, lambda confirmed: (confirmed.digest, confirmed.records), honest
-        ),
-        Durability(_confirmed_batch, _persisted_batch, honest),
-        NoSecretOnWire(costs) if costs else Checker(),
-        seeds,
-    ]
+    checkers = common_checkers(membership, faults, costs)
     world = World(factories, seed, faults.network_faults, messages=MESSAGES, checkers=checkers)
     crashes = _CrashInjector(faults, membership.operator)
 
@@ -253,30 +247,61 @@ def simulate_day(
         crashes(world)
         return result_of(world, membership) is not None
 
-    try:
-        if not world.run(min(faults.storm_steps, step_max), is_over):
-            world.heal()
-            world.run(max(step_max - world.step_count, 0), is_over)
-    except Violation as violation:
-        violations.append(str(violation))
-    for checker in (*checkers, SettlementChecker(day, membership, honest_sites)):
-        try:
-            checker.finished(world)
-        except Violation as violation:
-            violations.append(str(violation))
+    settlement = SettlementChecker(day, membership, honest_sites)
+    violations = run_world(world, faults, step_max, is_over, [*checkers, settlement])
     result = result_of(world, membership)
     operator: Any = world.machine(NodeId(membership.operator))
     return SimulatedDay(
         seed=seed,
         digest=world.digest,
         outcome=result.status if result is not None else "stalled",
-        violations=tuple(dict.fromkeys(violations)),
+        violations=violations,
         result=result,
         step_count=world.step_count,
         crash_count=world.crash_count,
         seconds=world.now_ns / 1e9,
         rejected=dict(operator.ledger.view.rejected) if operator is not None else {},
+        traffic=(world.frames_sent, world.bytes_sent),
     )
+
+
+def common_checkers(
+    membership: LedgerMembership, faults: Faults, canaries: dict[str, float]
+) -> list[Checker]:
+    """Return the checks that honest validators agree and lose nothing, and that no secret leaks."""
+    adversaries = {adversary.node for adversary in faults.liar}
+    honest = [NodeId(name) for name in membership.validators if name not in adversaries]
+    return [
+        SameOutcomes(
+            _confirmed_sequence, lambda confirmed: (confirmed.digest, confirmed.records), honest
+        ),
+        Durability(_confirmed_batch, _persisted_batch, honest),
+        NoSecretOnWire(canaries) if canaries else Checker(),
+        MaskSeedChecker(),
+    ]
+
+
+def run_world(
+    world: World,
+    faults: Faults,
+    step_max: int,
+    is_over: Callable[[World], bool],
+    checkers: Sequence[Checker],
+) -> tuple[str, ...]:
+    """Run with network faults and then without them; return the violations that were found."""
+    violations: list[str] = []
+    try:
+        if not world.run(min(faults.storm_steps, step_max), is_over):
+            world.heal()
+            world.run(max(step_max - world.step_count, 0), is_over)
+    except Violation as violation:
+        violations.append(str(violation))
+    for checker in checkers:
+        try:
+            checker.finished(world)
+        except Violation as violation:
+            violations.append(str(violation))
+    return tuple(dict.fromkeys(violations))
 
 
 def _confirmed_sequence(outcome: Any) -> int | None:
@@ -324,16 +349,16 @@ def machine_factories(
     operator = NodeId(membership.operator)
     factories: dict[NodeId, MachineFactory] = {
         operator: lambda records: build_operator(
-            operator, arguments, records, _signer(membership.operator), keys
+            operator, arguments, records, simulated_signer(membership.operator), keys
         )
     }
     roles = role_factories(faults.liar)
 
     def validator(me: NodeId, records: Sequence[Any]) -> Machine:
-        return roles.validator(me, membership, unpack_public(public), _signer(me), records)
+        return roles.validator(me, membership, unpack_public(public), simulated_signer(me), records)
 
     def worker(me: NodeId, records: Sequence[Any]) -> Machine:
-        return roles.worker(me, membership, _signer(me), records)
+        return roles.worker(me, membership, simulated_signer(me), records)
 
     def group(
         me: NodeId, number: int, group_data: SiteProcessArguments, records: Sequence[Any]
@@ -345,11 +370,11 @@ def machine_factories(
             group_data.penalties,
             SeededRandomness(1000 * seed + number),
         )
-        return roles.sites(me, membership, _signer(me), *site_arguments, records)
+        return roles.sites(me, membership, simulated_signer(me), *site_arguments, records)
 
     for names, make in ((membership.validators, validator), (membership.workers, worker)):
         for me in map(NodeId, names):
-            factories[me] = _add_adversary(partial(make, me), me, membership, seed, adversaries)
+            factories[me] = add_adversary(partial(make, me), me, membership, seed, adversaries)
     for number, me in enumerate(map(NodeId, dict.fromkeys(membership.process_by_bus.values()))):
         factories[me] = partial(
             group, me, number, site_process_arguments(day, limits, membership, me)
@@ -357,7 +382,7 @@ def machine_factories(
     return factories
 
 
-def _add_attestation(
+def add_attestation(
     factory: MachineFactory, name: str, membership: LedgerMembership, attest: AttestationFactory
 ) -> MachineFactory:
     """Wrap a state machine so that it requests and presents attestation evidence."""
@@ -371,7 +396,7 @@ def _add_attestation(
     return build
 
 
-def _add_adversary(
+def add_adversary(
     factory: MachineFactory,
     name: str,
     membership: LedgerMembership,

@@ -9,7 +9,7 @@ is one round of prices and solutions. Attestation evidence is ``foreign`` if it 
 key.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final, Literal
 
 import msgspec
@@ -25,6 +25,15 @@ _BEHAVIOURS_BY_ROLE: Final[dict[str, tuple[str, ...]]] = {
     "worker": ("silent", "infeasible", "suboptimal", "stale", "unsigned", "replaying"),
     "site": ("silent", "falsifying", "no-bid"),
 }
+BEHAVIOURS_BETWEEN_NEIGHBOURS: Final[dict[str, tuple[str, ...]]] = {
+    "validator": _BEHAVIOURS_BY_ROLE["validator"],
+    "worker": (*_BEHAVIOURS_BY_ROLE["worker"], "borderline"),
+    "site": (
+        *_BEHAVIOURS_BY_ROLE["site"],
+        *("false-bid", "false-message", "denying", "framing", "two-logs"),
+    ),
+}
+"""The kinds of each role in a day without a coordinator [verification 8]."""
 INVALID_EVIDENCE_KINDS: Final = (
     "forged",
     "expired",
@@ -167,6 +176,7 @@ def check_faults(faults: Faults, nodes: Collection[str], buses: Collection[str],
     path
         The file's path, for error messages.
     """
+    behaviours = _BEHAVIOURS_BY_ROLE if "operator" in nodes else BEHAVIOURS_BETWEEN_NEIGHBOURS
     findings = [*_check_counts(faults, path), *_check_network_faults(faults.weather, path)]
     for number, crash in enumerate(faults.crash, 1):
         where = f"{path}, crash {number}"
@@ -180,7 +190,7 @@ def check_faults(faults: Faults, nodes: Collection[str], buses: Collection[str],
         if not crash.down_ms > 0:
             findings.append(Finding(f"{where}, key down_ms", f"is {crash.down_ms}", "above 0"))
     for number, adversary in enumerate(faults.liar, 1):
-        findings += _check_adversary(adversary, nodes, buses, f"{path}, liar {number}")
+        findings += _check_adversary(adversary, nodes, buses, behaviours, f"{path}, liar {number}")
     for number, evidence in enumerate(faults.evidence, 1):
         findings += _check_evidence(evidence, faults, nodes, f"{path}, evidence {number}")
     if findings:
@@ -228,7 +238,11 @@ def _check_evidence(
 
 
 def _check_adversary(
-    adversary: ByzantineNode, nodes: Collection[str], buses: Collection[str], where: str
+    adversary: ByzantineNode,
+    nodes: Collection[str],
+    buses: Collection[str],
+    behaviours: Mapping[str, Sequence[str]],
+    where: str,
 ) -> Iterator[Finding]:
     role = (
         adversary.node.partition(":")[0]
@@ -243,10 +257,8 @@ def _check_adversary(
             problem,
             "the names are listed in `veilgrid help masked`, section 10",
         )
-    elif adversary.kind not in _BEHAVIOURS_BY_ROLE[role]:
+    elif adversary.kind not in behaviours[role]:
         problem = f"a {role} cannot be {adversary.kind!r}"
-        yield Finding(
-            f"{where}, key kind", problem, f"one of {', '.join(_BEHAVIOURS_BY_ROLE[role])}"
-        )
+        yield Finding(f"{where}, key kind", problem, f"one of {', '.join(behaviours[role])}")
     if adversary.since < 1:
         yield Finding(f"{where}, key since", f"is {adversary.since}", "1 or more")

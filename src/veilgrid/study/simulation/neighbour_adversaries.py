@@ -32,19 +32,10 @@ from veilgrid.masked.neighbour.validator import Validator
 from veilgrid.masked.neighbour.worker import Worker
 from veilgrid.masked.task import SolveTask, WorkerSolution, sign_solution, with_linear
 from veilgrid.study.simulation.adversaries import WRONG_SOLUTIONS, SolutionFalsifier
-from veilgrid.study.simulation.faults import ByzantineNode
+from veilgrid.study.simulation.faults import BEHAVIOURS_BETWEEN_NEIGHBOURS, ByzantineNode
 from veilgrid.study.simulation.strategies import SiteStrategy, StrategicSite
 
-SITE_KINDS: Final = (
-    "silent",
-    "no-bid",
-    "false-bid",
-    "falsifying",
-    "false-message",
-    "denying",
-    "framing",
-    "two-logs",
-)
+SITE_KINDS: Final = BEHAVIOURS_BETWEEN_NEIGHBOURS["site"]
 
 
 @dataclass(frozen=True)
