@@ -2,7 +2,7 @@
 
 from typing import Final
 
-VERSION: Final = "0.2.0"
+VERSION: Final = "0.3.0"
 """Equal to the version in pyproject.toml. It describes this code, whatever else is installed."""
 
 
