@@ -45,6 +45,7 @@ nav:
       - Device models: docs/device-models.md
       - Bundled scenarios: scenarios/README.md
       - Private statistics: docs/committee.md
+      - Virtual power plant: docs/power-plant.md
   - Reference:
       - Commands: docs/cli.md
       - Settings: docs/settings.md

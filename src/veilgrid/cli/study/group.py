@@ -2,9 +2,10 @@
 
 import click
 
+from veilgrid.cli.study.fleet import fleet
 from veilgrid.cli.study.trilemma import trilemma
 
 
-@click.group(commands=[trilemma])
+@click.group(commands=[trilemma, fleet])
 def study() -> None:
     """Run a study of one of the two systems, and write an illustrated report."""

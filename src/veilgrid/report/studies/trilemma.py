@@ -130,7 +130,7 @@ def _key_figures(summary: Summary) -> list[KeyFigure]:
 
 def _cost_cell(plan: Mapping[str, Any]) -> str:
     if plan["cost"] is None:
-        return plan["status"].replace("_", " ")
+        return str(plan["status"]).replace("_", " ")
     return format_fixed(plan["cost"]) + ("" if plan["passed"] else " *")
 
 
