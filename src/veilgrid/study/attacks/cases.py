@@ -362,8 +362,9 @@ def _dishonest_masked(setting: AttackSetting) -> AttackResult:
         explanation = "its falsified iterates were accepted"
         return setting.result(case, AttackOutcome.SUCCEEDED, explanation, gain=gain, cost=cost)
     explanation += "; it is excluded and its fallback schedule is used instead"
-    outcome = AttackOutcome.CONTAINED if is_identified else AttackOutcome.PREVENTED
-    return setting.result(case, outcome, explanation, gain=gain, cost=cost, culprit=culprit)
+    return setting.result(
+        case, AttackOutcome.PREVENTED, explanation, gain=gain, cost=cost, culprit=culprit
+    )
 
 
 # A site that stops responding.

@@ -19,6 +19,7 @@ from veilgrid.coordination.neighbour.subproblem import DeviceSolver
 from veilgrid.coordination.outcome import RunStatus
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats
+from veilgrid.ledger.neighbour.application import Fault
 from veilgrid.machine import Machine
 from veilgrid.masked.neighbour.assembly import Roles
 from veilgrid.masked.neighbour.roster import Roster
@@ -119,7 +120,8 @@ def run_strategy(
     outcome = AttackOutcome.PREVENTED
     if faults:
         explanation = f"validators excluded {culprit}: {reasons}; it pays as if it stood alone"
-        outcome = AttackOutcome.CONTAINED
+    if any(fault is Fault.SILENT for fault, _ in faults.values()):
+        outcome = AttackOutcome.CONTAINED  # A lie is prevented; silence can only be contained.
     if setting.is_gain(gain):
         outcome = AttackOutcome.SUCCEEDED
     return setting.result(case, outcome, explanation, gain=gain, cost=cost, culprit=culprit)
