@@ -31,9 +31,13 @@ if TYPE_CHECKING:
     from veilgrid.report.statements import save_bill
     from veilgrid.scenario.folders import bundled_scenarios, open_scenario, save_scenario
     from veilgrid.scenario.scenario import Scenario
+    from veilgrid.study.attacks.neighbours import attack_with
+    from veilgrid.study.attacks.setting import AttackResult
+    from veilgrid.study.simulation.strategies import SiteStrategy
 
 __all__ = [
     "AggregateResult",
+    "AttackResult",
     "Backtest",
     "Bill",
     "CapacityResult",
@@ -48,8 +52,10 @@ __all__ = [
     "RunStatus",
     "Scenario",
     "ScenarioError",
+    "SiteStrategy",
     "VeilgridError",
     "aggregate",
+    "attack_with",
     "backtest",
     "bill",
     "bundled_scenarios",
@@ -65,6 +71,7 @@ __all__ = [
 
 _HOMES = {
     "AggregateResult": "veilgrid.analytics.api.results",
+    "AttackResult": "veilgrid.study.attacks.setting",
     "Backtest": "veilgrid.backtesting.result",
     "Bill": "veilgrid.billing.statements",
     "CapacityResult": "veilgrid.analytics.api.results",
@@ -79,8 +86,10 @@ _HOMES = {
     "RunStatus": "veilgrid.coordination.outcome",
     "Scenario": "veilgrid.scenario.scenario",
     "ScenarioError": "veilgrid.errors",
+    "SiteStrategy": "veilgrid.study.simulation.strategies",
     "VeilgridError": "veilgrid.errors",
     "aggregate": "veilgrid.analytics.api.aggregate",
+    "attack_with": "veilgrid.study.attacks.neighbours",
     "backtest": "veilgrid.backtesting.replay",
     "bill": "veilgrid.billing.run",
     "bundled_scenarios": "veilgrid.scenario.folders",
