@@ -7,9 +7,12 @@ members trust the operator anyway, and not for the losses of privacy that a prog
 import logging
 from collections.abc import Callable, Sequence
 from itertools import pairwise
+from typing import cast
 
 import msgspec
+import tomlkit
 from msgspec.structs import replace
+from tomlkit.items import AoT
 
 from veilgrid.billing.inputs.members import has_times_of_day
 from veilgrid.config import load
@@ -130,11 +133,20 @@ def list_members(host: Host) -> None:
     entries += [member.entry() for member in state.members_on(state.next_open_day)]
     if {(e.node, e.verify_key) for e in entries} == {(e.node, e.verify_key) for e in own.process}:
         return
-    head = path.read_text(encoding="utf-8").partition("[[process]]")[0]
-    text = head + "\n".join(map(entry_text, entries))
-    updated = validate_deployment(load(text, DeploymentFile, str(path)), str(path))
-    if replace(updated, process=own.process) == own:  # Otherwise a table follows the processes.
-        write_mounted(path, text.encode())
+    document = tomlkit.parse(path.read_text(encoding="utf-8"))
+    if not isinstance(tables := document["process"], AoT):
+        return  # Somebody has written the processes as an inline array.
+    added = {(entry.node, entry.verify_key): entry for entry in entries}
+    for index, listed in reversed(list(enumerate(own.process))):
+        if (entry := added.pop((listed.node, listed.verify_key), None)) is None:
+            del tables[index]
+        elif entry.buses != listed.buses:
+            tables[index]["buses"] = list(entry.buses)
+    for entry in added.values():
+        tables.extend(cast("AoT", tomlkit.parse(entry_text(entry))["process"]))
+    text = tomlkit.dumps(document)
+    validate_deployment(load(text, DeploymentFile, str(path)), str(path))
+    write_mounted(path, text.encode())
 
 
 def _accepting_state(host: Host) -> LogState | None:

@@ -3,6 +3,7 @@
 import dataclasses
 import logging
 from collections.abc import Callable, Iterator, Mapping
+from enum import Enum, auto
 from typing import Final
 
 import numpy as np
@@ -36,6 +37,24 @@ _DEVIATION_MAX: Final = 0.05
 _log = logging.getLogger("veilgrid.node")
 
 
+class _Readings(Enum):
+    """How a process's readings of a period compare with those that are billed.
+
+    | state | with an input in force | without one |
+    |---|---|---|
+    | `NEW` | Submit them. | Submit them. |
+    | `AS_BILLED` | Submit nothing. | Submit them, but ask for no correction. |
+    | `UNUSABLE` | Submit nothing. | State only the bills from before the log, if there are any. |
+
+    Readings are unusable if there are none, or if they have more gaps than the billed ones. An
+    input that states only credits does not count as one in force for readings.
+    """
+
+    NEW = auto()
+    AS_BILLED = auto()
+    UNUSABLE = auto()
+
+
 class SiteBilling(BillingClient):
     """A site process's part in the slots. ``save_history`` stores its latest live readings."""
 
@@ -47,40 +66,75 @@ class SiteBilling(BillingClient):
         self._waiting_s: dict[BillSlot, float] = {}
 
     def _draft(self, state: SlotState, closed: list[Bill]) -> Draft | None:
-        """Return the readings, unless they are billed already or would lose some that are."""
-        job, diagnostics = state.job, Diagnostics()
+        """Return the input that the `_Readings` of this process call for, if any."""
         if (claims := self.earlier_claims(state, closed)) is None:
             return Draft(Claims(earlier_count=len(closed)))
+        members, readings, case = self._assess(state, closed)
+        in_force = state.headers.get(self.me)
+        match case:
+            case _Readings.NEW:
+                return Draft(replace(claims, members=members, is_changed=True), readings)
+            case _Readings.AS_BILLED:
+                is_in_force = in_force is not None and (in_force.claims.members or not members)
+                unchanged = Draft(replace(claims, members=members, is_changed=False), readings)
+                return None if is_in_force else unchanged
+            case _Readings.UNUSABLE:
+                return Draft(claims) if claims.earlier_count and in_force is None else None
+
+    def _assess(
+        self, state: SlotState, closed: list[Bill]
+    ) -> tuple[tuple[str, ...], dict[str, MeterSeries], _Readings]:
+        """Return the members that have readings, the series to submit, and how these compare."""
+        job, diagnostics = state.job, Diagnostics()
         self._save_history()
         readings = load_local_readings(self.context.settings, job, diagnostics)
+        members = tuple(m for m in job.members_of(self.me) if _of_member(job, m, readings))
+        billed = self._billed_from_own_readings(state, closed, members)
+        has_more_gaps = any(_has_more_gaps(job, statement, readings) for statement in billed)
         problems = [f"readings are left out of the bill: {error}" for error in diagnostics.errors]
-        members = [m for m in job.members_of(self.me) if _of_member(job, m, readings)]
-        carried = state.headers.get(self.me)
-        supplied = state.billed.supplied if state.billed else ()
-        billed = [
-            statement
-            for statement in (closed[-1].statements if closed else ())
-            if statement.member in (*members, *(carried.claims.members if carried else ()))
-            and statement.member not in supplied
-        ]
-        is_worse = any(_has_more_gaps(job, statement, readings) for statement in billed)
-        if is_worse and readings:
+        if has_more_gaps and readings:
             problems.append("the readings have more gaps than the billed ones, which stay in force")
         self.status.set_warning(f"readings_{state.slot.label}", "; ".join(problems))
-        if state.has_credits and (members or not (carried and carried.claims.members)):
-            bare = {*job.members_of(self.me)} - {*members}
-            if members or not bare.isdisjoint(state.supplied) or self._has_waited(state):
-                readings |= bare_claims(self.context.settings, job, bare)
-        if is_worse or not readings:
-            return Draft(claims) if claims.earlier_count and not carried else None
-        sent = self.context.state.load(BILLS_SENT, SentInput, carried.slot.key) if carried else None
-        if sent is not None and sent.input.header == carried:
-            is_changed = sent.readings != readings_digest(state, readings)
+        readings |= self._credits_without_readings(state, members)
+        if has_more_gaps or not readings:
+            return members, readings, _Readings.UNUSABLE
+        if (sent := self._input_in_force(state)) is not None:
+            is_new = sent.readings != readings_digest(state, readings)
         else:
-            is_changed = not closed or any(_differences(job, s, readings) for s in billed)
-        if carried and (carried.claims.members or not members) and not is_changed:
+            is_new = not closed or any(_differences(job, s, readings) for s in billed)
+        return members, readings, _Readings.NEW if is_new else _Readings.AS_BILLED
+
+    def _billed_from_own_readings(
+        self, state: SlotState, closed: list[Bill], members: tuple[str, ...]
+    ) -> list[Statement]:
+        """Return the last statements that a new input of this process would correct."""
+        in_force = state.headers.get(self.me)
+        names = {*members, *(in_force.claims.members if in_force else ())}
+        names -= set(state.billed.supplied if state.billed else ())
+        statements = closed[-1].statements if closed else ()
+        return [statement for statement in statements if statement.member in names]
+
+    def _credits_without_readings(
+        self, state: SlotState, members: tuple[str, ...]
+    ) -> dict[str, MeterSeries]:
+        """Return the shifted energy of the members without readings, if it is time to state it."""
+        if not state.has_credits:
+            return {}
+        others = set(state.job.members_of(self.me)) - set(members)
+        if not members:
+            in_force = state.headers.get(self.me)
+            if in_force is not None and in_force.claims.members:
+                return {}  # An input of credits alone would take the place of billed readings.
+            if others.isdisjoint(state.supplied) and not self._has_waited(state):
+                return {}
+        return bare_claims(self.context.settings, state.job, others)
+
+    def _input_in_force(self, state: SlotState) -> SentInput | None:
+        """Return this process's input of an earlier slot, unless its stored copy is lost."""
+        if (header := state.headers.get(self.me)) is None:
             return None
-        return Draft(replace(claims, members=tuple(members), is_changed=is_changed), readings)
+        sent = self.context.state.load(BILLS_SENT, SentInput, header.slot.key)
+        return sent if sent is not None and sent.input.header == header else None
 
     def _has_waited(self, state: SlotState) -> bool:
         """Return whether to spend the slot's one input on a claim that only later files can use.
