@@ -339,6 +339,21 @@ def check_power_flow(
     return result
 
 
+def find_violations(
+    mpc: Mpc, params: PublicParameters, demand_p: Shares, demand_q: Shares
+) -> MpcCoroutine[dict[str, Any]]:
+    """Reveal only ``low``, ``high``, ``over`` and ``moving`` of :func:`check_power_flow`."""
+    power_flow = _PowerFlow(mpc, params, demand_p, demand_q)
+    previous, locations = yield from _run_sweeps(power_flow)
+    if locations:
+        return out_of_range_result(locations)
+    limits, (ratings, _, _) = yield from run_concurrently(
+        _check_voltages(mpc, params, power_flow, previous),
+        _check_ratings(mpc, params, power_flow, ()),
+    )
+    return {**limits, **ratings}
+
+
 def _run_sweeps(power_flow: _PowerFlow) -> MpcCoroutine[tuple[UInt64Array, list[list[int]]]]:
     """Run the sweeps; return the voltages before the last one, and where the losses diverge."""
     yield from power_flow.update_flows()
