@@ -80,7 +80,8 @@ def test_an_infeasible_run_replaces_a_standalone_plan_but_no_joint_plan(
     role = ProcessRole(protocol, read_plans=lambda: alone, buses=("grid", "home"))
     public = {"status": "infeasible", "excluded": {}, "unmet": [[1, 7, 0.5], [1, 3, 0.5]]}
     day._on_outcome(role, SiteOutcome({}, {}, {}, {}, {}, public))
-    stored = last_plan(site, RUN.day, PlanningRun(0.0, "2026-06-02"))
+    plan = last_plan(site, RUN.day, PlanningRun(0.0, "2026-06-02"))
+    stored = [{"site": entry.site, "fallback": entry.fallback} for entry in plan]
     assert (stored, day.result["sites"]) == ((earlier, []) if is_joint else (alone, alone))
     limit = "the lower voltage limit at bus home in 2 intervals (the first is interval 3)"
     assert day.result["reason"] == f"no plan meets {limit}"

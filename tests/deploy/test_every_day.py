@@ -15,6 +15,7 @@ from tests.tables.test_table import workbook
 from veilgrid.coordination.baselines import plan_central
 from veilgrid.deploy import scaffold
 from veilgrid.deploy.daily.ports import PlanRequest, PlanResult
+from veilgrid.deploy.daily.stored_plan import StoredSite
 from veilgrid.deploy.day_files import (
     last_plan,
     read_measured_energy,
@@ -205,7 +206,7 @@ def test_meters_are_settled_at_the_stated_price_and_payments_sum_to_zero(owner: 
         * base_mva
         for name, one, site in zip(buses, sites, day.sites, strict=True)
     }
-    exact = settle_day(day, sites, flowed, base_mva, 10.0)
+    exact = settle_day(day, msgspec.convert(sites, list[StoredSite]), flowed, base_mva, 10.0)
     assert [one["deviation_payment"] for one in exact["sites"]] == [0.0] * len(buses)
     flowed["farm"][3] += 0.2
     flowed["mill"][3] -= 0.1
@@ -307,7 +308,7 @@ def test_devices_follow_the_newest_plan_and_their_reports_go_into_the_next(owner
     again = PlanningRun(3.0, FIRST.day, "14:00")
     assert read_measured_energy(snapshot_at_gate_closure(owner, again).data_folder) == {name: 0.321}
     newest = _agreed(owner, again)
-    assert last_plan(owner, FIRST.day, SECOND) == newest
+    assert last_plan(owner, FIRST.day, SECOND) == msgspec.convert(newest, list[StoredSite])
     _agreed(owner, SECOND)
     assert plans(evening) != before
     assert plans(evening)[0].interval(evening) == 18

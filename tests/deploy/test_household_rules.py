@@ -12,6 +12,7 @@ from veilgrid.coordination.baselines import (
 from veilgrid.coordination.baselines import plan_central as solve_convex
 from veilgrid.coordination.integer_decisions import violates_decisions
 from veilgrid.deploy.daily.calendar import move_to_horizon
+from veilgrid.deploy.daily.stored_plan import StoredSolution
 from veilgrid.deploy.node.intraday_replan import fix_site_intervals
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.plan.carry_over import start_after_day
@@ -52,6 +53,6 @@ def test_a_new_forecast_does_not_make_past_charging_break_the_grid_rule() -> Non
     x = plan_standalone_site(before, site)
     assert x[4] > 0.0
     after = home(devices, 4, available_kw=sun, load_p_kw=series(home=[2.0] * 4)).day()
-    kept = {"x": x, "load_p": site.load_p, "load_q": site.load_q}
+    kept = StoredSolution(x.tolist(), site.load_p.tolist(), site.load_q.tolist())
     again = plan_standalone_site(after, fix_site_intervals(after.sites[1], kept, 1, {}, 1.0))
     np.testing.assert_allclose(again[4], x[4])

@@ -126,7 +126,7 @@ def test_a_crash_on_the_way_leaves_a_deployment_that_says_what_is_wrong(
     [
         ('run = 4 # x\n\n[[process]]\nrun = "1"\n', 'run = 5 # x\n\n[[process]]\nrun = "1"\n'),
         ("a = 1\n\n[[process]]\n", "a = 1\nrun = 5\n\n[[process]]\n"),
-        ('rerun = 1\nrun="a # b"\n[[process]]\n', "rerun = 1\nrun = 5\n[[process]]\n"),
+        ('rerun = 1\nrun="a # b"\n[[process]]\n', "rerun = 1\nrun=5\n[[process]]\n"),
     ],
 )
 def test_keys_are_set_where_they_stand(text: str, expected: str) -> None:

@@ -30,6 +30,7 @@ from veilgrid.deploy.daily.calendar import (
 )
 from veilgrid.deploy.daily.messages import OperatorInputs
 from veilgrid.deploy.daily.rules import announced_rules
+from veilgrid.deploy.daily.stored_plan import StoredSite, load_plan
 from veilgrid.deploy.gate_closure import PlanningRun, day_before
 from veilgrid.deploy.log.records import is_run_by_operator
 from veilgrid.deploy.member_data import (
@@ -245,8 +246,8 @@ def has_joint_plan(settings: Settings) -> bool:
     if (run := settings.planning_run) is None:
         return False
     run_ids = [run_id for run_id in settings.state.keys(PLANS) if run_id.startswith(run.day)]
-    sites = settings.state.load(PLANS, list[dict[str, Any]], run_ids[-1]) if run_ids else None
-    return any(not site.get("fallback") for site in sites or ())
+    sites = load_plan(settings.state, run_ids[-1]) if run_ids else None
+    return any(not site.fallback for site in sites or ())
 
 
 def plan_files(settings: Settings) -> dict[str, tuple[Path, Path]]:
@@ -270,14 +271,14 @@ def controlled_days(settings: Settings) -> dict[str, tuple[Path, Path]]:
     return dict(sorted(days.items()))
 
 
-def last_plan(settings: Settings, day: str, before: PlanningRun) -> list[dict[str, Any]]:
+def last_plan(settings: Settings, day: str, before: PlanningRun) -> list[StoredSite]:
     """Return a day's latest plan that was made before a run; empty if there is none."""
     run_ids = [
         run_id
         for run_id in settings.state.keys(PLANS)
         if run_id.startswith(day) and (run_id < before.run_id or day < before.day)
     ]
-    sites = settings.state.load(PLANS, list[dict[str, Any]], run_ids[-1]) if run_ids else None
+    sites = load_plan(settings.state, run_ids[-1]) if run_ids else None
     return sites or []
 
 
@@ -288,10 +289,10 @@ def _carried_energy(settings: Settings, planning_run: PlanningRun) -> dict[str, 
     """
     sites = last_plan(settings, day_before(planning_run.day), planning_run)
     return {
-        device["device"]: device["energy_mwh"][-1]
+        device.device: device.energy_mwh[-1]
         for site in sites
-        for device in site["devices"]
-        if "energy_mwh" in device
+        for device in site.devices
+        if device.energy_mwh
     }
 
 

@@ -1,11 +1,12 @@
 """Switch a deployment to another day's scenario, keeping its keys and processes [deploy 5]."""
 
 import hashlib
-import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
+
+import tomlkit
 
 from veilgrid.deploy.folder_files import toml_string
 from veilgrid.deploy.member_data import write_template
@@ -140,13 +141,7 @@ def _bus_mismatches(deployment: DeploymentFile, day: NextDay, where: str) -> Ite
 
 def set_toml_keys(text: str, keys: Mapping[str, str]) -> str:
     """Set top-level keys of a membership file, and keep all other text, including comments."""
-    head, mark, rest = text.partition("[[process]]")
+    document = tomlkit.parse(text)
     for key, value in keys.items():
-        line = re.compile(rf"^{key}\s*=\s*(\"(?:[^\"\\]|\\.)*\"|[^#\n]*?)([ \t]*(?:#.*)?)$", re.M)
-        match = line.search(head)
-        if match:
-            start, end = match.span()
-            head = f"{head[:start]}{key} = {value}{match[2]}{head[end:]}"
-        else:
-            head = f"{head.rstrip()}\n{key} = {value}\n\n"
-    return head + mark + rest
+        document[key] = tomlkit.value(value)
+    return tomlkit.dumps(document)

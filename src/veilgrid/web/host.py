@@ -18,6 +18,7 @@ import msgspec
 
 from veilgrid.billing.archive import ClosedBill, load_revisions
 from veilgrid.deploy.daily.calendar import horizon_on
+from veilgrid.deploy.daily.stored_plan import StoredSite
 from veilgrid.deploy.gate_closure import current_run, next_run
 from veilgrid.deploy.log.folder import log_id, read_state
 from veilgrid.deploy.log.view import LogState
@@ -32,49 +33,6 @@ _DAY_PATTERN: Final = "[0-9][0-9][0-9][0-9]-[0-9][0-9]-[0-9][0-9]*"
 T = TypeVar("T")
 _cache: dict[tuple[Path, str], tuple[object, Any]] = {}
 _CACHE_SIZE_MAX: Final = 256
-
-
-class StoredDevice(msgspec.Struct, frozen=True):
-    """One device in a plan file; feed-in is positive."""
-
-    device: str
-    kind: str
-    p_mw: list[float]
-    energy_mwh: list[float] = []
-
-
-class StoredSite(msgspec.Struct, frozen=True):
-    """One site in a plan file. The operator's file has only its name and its payment.
-
-    Attributes
-    ----------
-    payment
-        The planned payment of the site; it is negative if the site is paid.
-    cost, cost_alone
-        The devices' own costs under the plan, and the site's total cost if it planned by itself.
-    price : (interval,), currency per MWh
-        The community's marginal price at the site.
-    fallback
-        Whether the devices follow the site's own rules instead of an agreed plan.
-    kept
-        The per-unit arrays that the site retains for re-planning, such as its load.
-    """
-
-    site: str
-    payment: float | None = None
-    cost: float | None = None
-    cost_alone: float | None = None
-    devices: list[StoredDevice] = []
-    price: list[float] = []
-    fallback: bool = False
-    kept: dict[str, Any] = {}
-
-    @property
-    def saving(self) -> float | None:
-        """The planned saving against planning alone, or None if the site had no payment."""
-        if self.payment is None or self.cost is None or self.cost_alone is None:
-            return None
-        return self.cost_alone - self.cost - self.payment
 
 
 class AcCheck(msgspec.Struct, frozen=True):

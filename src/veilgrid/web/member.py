@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from veilgrid.billing.archive import ClosedBill
 from veilgrid.billing.statements import Statement
 from veilgrid.billing.terms import BillingTerms
+from veilgrid.deploy.daily.stored_plan import StoredDevice, StoredSite
 from veilgrid.deploy.day_files import plan_files, reports_folder
 from veilgrid.deploy.member_data import open_member_data
 from veilgrid.deploy.service.meters import MeterHistory
@@ -32,9 +33,7 @@ from veilgrid.web.catalogue import NotFound
 from veilgrid.web.day_chart import TimeAxis, time_axis
 from veilgrid.web.host import (
     HostFiles,
-    StoredDevice,
     StoredResult,
-    StoredSite,
     adjacent_days,
     position_in,
 )
@@ -379,8 +378,8 @@ def _site_day(plan: _Plan, now_s: float, states: Mapping[str, DeviceState]) -> S
     scenario, site, horizon = plan.scenario, plan.site, plan.scenario.horizon
     position = position_in(horizon, now_s)
     interval = None if position is None else int(position)
-    if "load_p" in site.kept:  # The per-unit load that was stored with the plan.
-        load_mw = np.multiply(site.kept["load_p"], scenario.network.base_mva)
+    if site.solution is not None and site.solution.load_p:
+        load_mw = np.multiply(site.solution.load_p, scenario.network.base_mva)
     else:
         names = [str(bus.name) for bus in scenario.network.buses]
         load_mw = scenario.load_p_mw[names.index(site.site)]

@@ -1,6 +1,5 @@
 """The device agent: the present schedules and the devices' reports, for both MQTT and HTTP."""
 
-import json
 import threading
 from collections.abc import Callable, Sequence
 from dataclasses import replace
@@ -8,8 +7,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Protocol
 
+import msgspec
 import numpy as np
 
+from veilgrid.deploy.daily.stored_plan import load_plan
 from veilgrid.deploy.day_files import NO_PLAN_FILE, controlled_days
 from veilgrid.deploy.devices.mqtt_topics import (
     LiveSetpoint,
@@ -168,17 +169,16 @@ class StoredPlans:
         scenario = open_scenario(data_folder)
         if plan_path.name == NO_PLAN_FILE:
             return self._unplanned(scenario), []
-        sites = json.loads(plan_path.read_bytes())
-        series = {device["device"]: device for site in sites for device in site["devices"]}
+        sites = load_plan(self._settings.state, plan_path.stem) or []
+        series = {d.device: msgspec.structs.asdict(d) for site in sites for d in site.devices}
         signals, envelopes = [], read_envelopes(self._settings.state_folder, plan_path.stem) or {}
         for site in sites:
-            if not self._sites or site["site"] in self._sites:
-                # The key "kept" of a stored plan holds the site's solution vector and load.
-                load_mw = np.asarray(site["kept"]["load_p"]) * scenario.network.base_mva
-                demand_mw = load_mw - sum(np.asarray(device["p_mw"]) for device in site["devices"])
-                price = np.asarray(site["price"]) if "price" in site else None
-                envelope_kw = envelopes.get(site["site"])
-                signals.append(site_signals(scenario, site["site"], demand_mw, price, envelope_kw))
+            if site.solution is not None and (not self._sites or site.site in self._sites):
+                load_mw = np.asarray(site.solution.load_p) * scenario.network.base_mva
+                demand_mw = load_mw - sum(np.asarray(device.p_mw) for device in site.devices)
+                price = np.asarray(site.price) if site.price else None
+                envelope_kw = envelopes.get(site.site)
+                signals.append(site_signals(scenario, site.site, demand_mw, price, envelope_kw))
         return make_schedules(scenario, series, self._sites), signals
 
     def _unplanned(self, scenario: Scenario) -> list[Schedule]:

@@ -21,6 +21,7 @@ from typing import Any, Final
 import numpy as np
 
 from veilgrid.billing.readings import raise_errors
+from veilgrid.deploy.daily.stored_plan import StoredSite, load_plan
 from veilgrid.deploy.day_files import plan_files
 from veilgrid.deploy.settings import Settings
 from veilgrid.errors import Finding, InputError, VeilgridError
@@ -101,11 +102,9 @@ def settle_past_days(settings: Settings, out: Path) -> list[Path]:
         newest = max(file.stat().st_mtime for file in (*files, plan_path))
         if path.exists() and path.stat().st_mtime >= newest:
             continue
-        scenario, plan, diagnostics = (
-            open_scenario(data_folder),
-            json.loads(plan_path.read_bytes()),
-            Diagnostics(),
-        )
+        scenario = open_scenario(data_folder)
+        plan = load_plan(settings.state, plan_path.stem) or []
+        diagnostics = Diagnostics()
         try:
             contents = {file.name: file.read_bytes() for file in files}
             metered = _read_meters(contents, scenario, plan, diagnostics)
@@ -116,7 +115,7 @@ def settle_past_days(settings: Settings, out: Path) -> list[Path]:
         result = settle_day(scenario.day(), plan, metered, scenario.network.base_mva, price)
         result["is_owed"] = not settings.deployment.community_price
         result["note"] = _OWED_NOTE if result["is_owed"] else _NOT_OWED_NOTE
-        if any(entry.get("is_alone") for entry in plan):
+        if any(entry.is_alone for entry in plan):
             result["is_owed"], result["note"] = False, _ALONE_NOTE
         result["remarks"] = [
             str(warning) for warning in merge_repeated_findings(diagnostics.warnings)
@@ -134,25 +133,26 @@ def settle_past_days(settings: Settings, out: Path) -> list[Path]:
 def _read_meters(
     files: Mapping[str, bytes],
     scenario: Scenario,
-    plan: list[dict[str, Any]],
+    plan: list[StoredSite],
     diagnostics: Diagnostics,
 ) -> dict[str, Floats]:
     """Return the net demand in MW of the planned sites that have a column."""
     file = match_files(files, (READINGS_FILE,), diagnostics).get(READINGS_FILE)
     if file is None:
         raise InputError(diagnostics.errors or [Finding(READINGS_FILE, "is missing")])
-    horizon, names = scenario.horizon, [entry["site"] for entry in plan]
+    horizon, names = scenario.horizon, [entry.site for entry in plan]
     powers_mw = {
-        entry["site"]: np.abs(
+        entry.site: np.abs(
             [
-                np.multiply(entry["kept"]["load_p"], scenario.network.base_mva),
-                *(device["p_mw"] for device in entry["devices"]),
+                np.multiply(entry.solution.load_p, scenario.network.base_mva),
+                *(device.p_mw for device in entry.devices),
             ]
         ).sum(axis=0)
         for entry in plan
+        if entry.solution is not None
     }
     customers = {str(bus.name) for bus in scenario.network.buses if bus.kind == "customer"}
-    metered = [name for name in names if name in customers or powers_mw[name].any()]
+    metered = [name for name, power in powers_mw.items() if name in customers or power.any()]
     peak_kw = max([2.5, *(1000 * power.max() for power in powers_mw.values())])
     options = MeterOptions(
         default_unit="MW",
@@ -175,7 +175,7 @@ def _read_meters(
 
 def settle_day(
     day: Day,
-    plan: list[dict[str, Any]],
+    plan: list[StoredSite],
     metered: dict[str, Floats],
     base_mva: float,
     deviation_price: float,
@@ -199,14 +199,12 @@ def settle_day(
     substation = str(day.sites[day.network.tree.root].name)
     hours, rows, total = day.horizon.hours, [], 0
     for entry in plan:
-        name = entry["site"]
-        if name not in metered or "kept" not in entry:
+        name, solution = entry.site, entry.solution
+        if name not in metered or solution is None:
             continue
-        # The key "kept" holds the site's solution vector and load.
-        x, load = np.asarray(entry["kept"]["x"]), np.asarray(entry["kept"]["load_p"])
-        planned = load - sites[name].inject_p @ x
+        planned = np.asarray(solution.load_p) - sites[name].inject_p @ np.asarray(solution.x)
         # The substation's payment balances all others; it is not the cost of its demand.
-        payment = None if name == substation else entry["payment"]
+        payment = None if name == substation else entry.payment
         penalty = deviation_price * base_mva * hours
         amount = deviation_payment(day, planned, metered[name] / base_mva, payment, penalty)
         total += amount
@@ -215,7 +213,7 @@ def settle_day(
                 "site": name,
                 "planned_mwh": round(float(planned.sum()) * base_mva * hours, 9),
                 "metered_mwh": round(float(metered[name].sum()) * hours, 9),
-                "payment": entry["payment"],
+                "payment": entry.payment,
                 "deviation_payment": amount / MICRO,
             }
         )

@@ -4,10 +4,11 @@ import math
 from collections.abc import Mapping
 from dataclasses import replace
 from datetime import datetime, time, timedelta
-from typing import Any, Final
+from typing import Final
 
 import numpy as np
 
+from veilgrid.deploy.daily.stored_plan import StoredSolution
 from veilgrid.deploy.day_files import last_plan, read_measured_energy
 from veilgrid.deploy.devices.stored_energy import live_energy_mwh
 from veilgrid.deploy.settings import Settings
@@ -27,18 +28,16 @@ def fix_elapsed_intervals(settings: Settings, day: Day, base_mva: float) -> Day:
     planning_run = settings.planning_run
     if planning_run is None or not planning_run.replan_from or settings.me.role != "site":
         return day
-    # The key "kept" of a stored plan holds the site's solution vector and load.
-    earlier_plans = {
-        site["site"]: site["kept"] for site in last_plan(settings, planning_run.day, planning_run)
-    }
+    stored = last_plan(settings, planning_run.day, planning_run)
+    solutions = {site.site: site.solution for site in stored}
     measured = read_measured_energy(settings.data_folder)
     if settings.deployment.service_offset:
         measured |= live_energy_mwh(settings, planning_run)
     elapsed_count = elapsed_interval_count(day.horizon, planning_run.replan_from)
 
-    def earlier_plan(site: Site) -> Mapping[str, Any]:
-        fallback = {"x": site.uncontrolled, "load_p": site.load_p, "load_q": site.load_q}
-        return earlier_plans.get(str(site.name), fallback)  # type: ignore[no-any-return]
+    def earlier_plan(site: Site) -> StoredSolution:
+        arrays = site.uncontrolled, site.load_p, site.load_q
+        return solutions.get(str(site.name)) or StoredSolution(*(a.tolist() for a in arrays))
 
     sites = tuple(
         fix_site_intervals(site, earlier_plan(site), elapsed_count, measured, base_mva)
@@ -60,7 +59,7 @@ def elapsed_interval_count(horizon: Horizon, local_time: str) -> int:
 
 def fix_site_intervals(
     site: Site,
-    earlier_plan: Mapping[str, Any],
+    earlier_plan: StoredSolution,
     elapsed_count: int,
     measured: Mapping[str, float],
     base_mva: float,
@@ -72,7 +71,7 @@ def fix_site_intervals(
     site
         The site as read from its owner's files.
     earlier_plan
-        ``x`` (variable,), ``load_p`` and ``load_q`` (interval,) of the plan so far, per-unit.
+        The plan so far.
     elapsed_count
         The number of elapsed intervals.
     measured
@@ -80,7 +79,7 @@ def fix_site_intervals(
     base_mva
         The base of the per-unit values.
     """
-    x = np.asarray(earlier_plan["x"])
+    x = np.asarray(earlier_plan.x)
     if x.shape != site.lower.shape or not elapsed_count:
         return site
     is_elapsed = np.zeros(x.shape, dtype=bool)
@@ -108,10 +107,8 @@ def fix_site_intervals(
             row_upper[first_row + elapsed_count] += correction
         first_row += length
 
-    def load(name: str) -> Floats:
-        return np.concatenate(
-            [earlier_plan[name][:elapsed_count], getattr(site, name)[elapsed_count:]]
-        )
+    def load(earlier: list[float], expected: Floats) -> Floats:
+        return np.concatenate([earlier[:elapsed_count], expected[elapsed_count:]])
 
     # A conditional bound, which models a grid rule, applies only to the remaining intervals.
     is_remaining = np.arange(site.interval_count) >= elapsed_count
@@ -130,6 +127,6 @@ def fix_site_intervals(
         row_upper=row_upper,
         conditional_bounds=conditions,
         uncontrolled=uncontrolled,
-        load_p=load("load_p"),
-        load_q=load("load_q"),
+        load_p=load(earlier_plan.load_p, site.load_p),
+        load_q=load(earlier_plan.load_q, site.load_q),
     )

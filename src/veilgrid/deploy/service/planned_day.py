@@ -2,7 +2,7 @@
 
 import json
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Final
 
 import numpy as np
 
@@ -15,6 +15,7 @@ from veilgrid.deploy.daily.billing_rules import sharing_rules
 from veilgrid.deploy.daily.limits import exchange_limits_mw, network_limits
 from veilgrid.deploy.daily.messages import DailyInputs
 from veilgrid.deploy.daily.store import load_record
+from veilgrid.deploy.daily.stored_plan import StoredSite, load_plan
 from veilgrid.deploy.day_files import KNOWN_SERIES_FILE, NO_PLAN_FILE
 from veilgrid.deploy.devices.mqtt_topics import unique_labels
 from veilgrid.deploy.service.directory import member_buses
@@ -130,11 +131,11 @@ def load_planned_day(settings: Settings, run_id: str) -> PlannedDay:
     horizon, base_mva, problem = bid.horizon, bid.network.base_mva, bid.day()
     names = [str(site.name) for site in problem.sites]
     labels = dict(zip(names, unique_labels(names), strict=True))
-    entries = state.load(PLANS, list[dict[str, Any]], run_id)
+    entries = load_plan(state, run_id)
     has_joint_plan = entries is not None
     if entries is None:
-        entries = [{"site": name} for name in names if name in settings.me.buses]
-    buses = [entry["site"] for entry in entries]
+        entries = [StoredSite(name) for name in names if name in settings.me.buses]
+    buses = [entry.site for entry in entries]
     day = PlannedDay(
         run_id=run_id,
         start_s=horizon.local_time(0).timestamp(),
@@ -161,15 +162,14 @@ def load_planned_day(settings: Settings, run_id: str) -> PlannedDay:
     zeros = np.zeros((HISTORY_DAYS, horizon.interval_count))
     for bus, entry in zip(buses, entries, strict=True):
         index, net = names.index(bus), errors.get(bus, zeros)
-        # The key "kept" of a stored plan holds the site's solution vector and load.
         setpoints = (
-            np.array(entry["kept"]["x"])
-            if has_joint_plan
+            np.array(entry.solution.x)
+            if entry.solution is not None
             else standalone_plan(problem, problem.sites[index])
         )
         site = PlannedSite.of(
             *(forecast, problem, index, setpoints),
-            price=np.array(entry["price"]) * horizon.hours * base_mva if "price" in entry else None,
+            price=np.array(entry.price) * horizon.hours * base_mva if entry.price else None,
             errors=SiteErrors(
                 net,
                 errors.get(error_key(bus, LOAD), net),
