@@ -115,7 +115,7 @@ def pack_public(public: PublicDay) -> bytes:
         arrays |= _sparse_parts(f"shape/{bus}/inject_p", shape.inject_p)
         sizes = (shape.row_count, shape.variable_count, shape.interval_count)
         arrays[f"shape/{bus}/sizes"] = np.array(sizes)
-    header = {
+    header: dict[str, Any] = {
         "slack_voltage_pu": limits.tree.slack_voltage_pu,
         "squared_min": limits.squared_min,
         "squared_max": limits.squared_max,

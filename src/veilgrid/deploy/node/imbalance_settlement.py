@@ -145,7 +145,7 @@ def _read_meters(
         entry.site: np.abs(
             [
                 np.multiply(entry.solution.load_p, scenario.network.base_mva),
-                *(device.p_mw for device in entry.devices),
+                *(np.asarray(device.p_mw) for device in entry.devices),
             ]
         ).sum(axis=0)
         for entry in plan
