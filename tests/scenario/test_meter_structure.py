@@ -134,6 +134,9 @@ UNCLEAR_HOMES = {
         "Xe": ANNA,
         "load": ANNA,
     },
+    "a balance of unknown words": {"Xa": ANNA, "Xb": SUN, "Xc": STORED, "Xd": GRID},
+    "a pair and more": {"Xa": DRAWN, "Xb": FED_IN, "Xc": BEN},
+    "an identifier and steady flows": {"Xa": 12345678, "Xb": ANNA, "Xc": BEN, "Xd": CAFE},
     "steady flows": {"Xa": ANNA, "Xb": CAFE},
     "plant or feed-in": {"consumption": ANNA, "Xa": SUN},
 }
@@ -191,6 +194,25 @@ def test_a_layout_can_show_that_a_file_or_subfolder_is_no_member(read_folder, fi
     meters = read_folder(files)
     assert_energy(meters["anna"], ANNA)
     assert_energy(meters["ben"], BEN)
+
+
+def test_files_that_differ_under_the_same_headers_are_exports(read_folder):
+    files = {"a.csv": table(Xa=ANNA, Xb=BEN, Xc=CAFE), "b.csv": table(Xa=BEN, Xb=CAFE, Xc=ANNA)}
+    with pytest.raises(UnclearInput) as caught:
+        read_folder(files)
+    assert list(read_folder({"meters.toml": tried_setting(caught.value)})) == ["a", "b"]
+
+
+def test_a_members_battery_counts_in_a_table_of_members():
+    home = {
+        "consumption": ANNA,
+        "pv": SUN,
+        "battery charge": CHARGE,
+        "battery discharge": DISCHARGE,
+    }
+    meters = read(frame({f"anna {key}": kwh for key, kwh in home.items()} | {"ben": BEN})).meters
+    assert list(meters) == ["anna", "ben"]
+    assert_energy(meters["anna"], BOUGHT, SOLD)
 
 
 def test_cells_with_unknown_words_are_quantities_of_one_meter(read_folder):

@@ -242,7 +242,7 @@ class Columns:
         return Profile(header, label, self._hours[rows], lambda: self._numbers(position)[rows])
 
     def _attach_plants(self) -> None:
-        """Read a column ``anna pv`` beside ``anna import`` as that meter's generation."""
+        """Give columns such as ``anna pv`` and ``anna battery charge`` to the meter ``anna``."""
         directed = {
             label.name for label in self.labels.values() if label.role not in ("", "ignore")
         }
@@ -252,6 +252,9 @@ class Columns:
                 owner = "" if labels.is_plant(label.text) else owner
                 if owner != label.name and owner in directed:
                     self.labels[position] = replace(label, name=owner, role="generation")
+                owner, side = labels.split_battery(label.name)
+                if side and owner and owner in directed:
+                    self.labels[position] = replace(label, name=owner, role=side)
 
     def _surroundings(self) -> Surroundings:
         grid = self._grid

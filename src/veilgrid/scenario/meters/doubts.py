@@ -224,7 +224,7 @@ def _with_owner(
             channel.settings.columns.get(channel.column),
             other.file != channel.file,
         )
-        if stated == "export" or (stated == "import" and not is_elsewhere):
+        if stated == "export" or (stated not in (None, "net", "net export") and not is_elsewhere):
             if is_elsewhere:
                 problem = f"is read as one meter with {other.column} in {other.file}"
                 advice = "if it is another meter, write its direction into the header instead"

@@ -236,6 +236,15 @@ def battery_role(text: str) -> str:
     return sides[0] if len(sides) == 1 and all(map(_is_known, words)) else ""
 
 
+def split_battery(name: str) -> tuple[str, str]:
+    """Split ``anna battery charge`` into the meter and the role, which may be empty."""
+    for word in _TOKEN.finditer(name):
+        if _BATTERY.fullmatch(word[0].casefold()):
+            role = battery_role(name[word.start() :])
+            return name[: word.start()].strip(" _-"), "" if role == "battery" else role
+    return name, ""
+
+
 def is_marked(text: str) -> bool:
     """Return whether a header states its direction by a code, or as ``anna export`` does.
 

@@ -70,6 +70,36 @@ def group_by_meter(channels: Sequence[Channel], context: Context) -> dict[str, l
     return meters
 
 
+def find_lookalikes(channels: Sequence[Channel], context: Context) -> set[str]:
+    """Return files that seem to name the same meters, but have other values at the same times.
+
+    Their headers cannot be names, so each is one member's export.
+    """
+    first_by_header: dict[frozenset[str], dict[str, Channel]] = {}
+    by_file: dict[str, list[Channel]] = {}
+    for channel in channels:
+        by_file.setdefault(channel.file, []).append(channel)
+    for file, own in by_file.items():
+        is_listed = any(fold_name(c.label.name) in context.known_names for c in own)
+        if (
+            own[0].is_table
+            and own[0].settings.table is None
+            and not is_listed
+            and name_of_file(file)
+        ):
+            first = min(own, key=lambda channel: (not np.nansum(channel.kwh), channel.column))
+            first_by_header.setdefault(frozenset(c.column for c in own), {})[file] = first
+    files: set[str] = set()
+    for group in first_by_header.values():
+        one, *others = group.values()
+        for other in others:
+            _, here, there = np.intersect1d(one.begins, other.begins, return_indices=True)
+            differs = np.abs(one.kwh[here] - other.kwh[there]) > 1e-6
+            if name_of_file(one.file) != name_of_file(other.file) and _overlap(one, other):
+                files |= {*group} if 2 * differs.sum() > np.count_nonzero(one.kwh[here]) else set()
+    return files
+
+
 def _listed_name(file: str, known: Mapping[str, str]) -> str:
     """Return the listed name that a file's name is, apart from dates and a unit."""
     text = labels.without_dates(EXTENSIONS.sub("", file.rpartition("/")[2]))

@@ -1,6 +1,7 @@
 """Read meter files into meters on one time axis. docs/meter-files.md describes the files."""
 
 import gc
+import glob
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -28,7 +29,7 @@ from veilgrid.scenario.meters.doubts import (
 from veilgrid.scenario.meters.files import MeterFiles, MeterSource
 from veilgrid.scenario.meters.labels import meter_unit
 from veilgrid.scenario.meters.model import DIRECTIONS, MeterData, MeterOptions, Unclear
-from veilgrid.scenario.meters.naming import group_by_meter
+from veilgrid.scenario.meters.naming import find_lookalikes, group_by_meter
 from veilgrid.scenario.meters.questions import Section, UnclearInput, questions_of, try_proposals
 from veilgrid.scenario.meters.settings import read_sections, settings_of
 from veilgrid.scenario.meters.shapes import Grid, read_grids
@@ -103,7 +104,11 @@ def _read_with(
     sections = [section for file in files.settings for section in read_sections(file, own)]
     _raise_errors(own)
     try:
-        channels = _read_files(files, [dict(options.settings), *sections, *answers], context)
+        sections = [dict(options.settings), *sections, *answers]
+        channels = _read_files(files, sections, context)
+        if exports := find_lookalikes(channels, context):
+            known = [{"file": glob.escape(file), "table": False} for file in exports]
+            return _read_with(sources, options, days, horizon, diagnostics, [*answers, *known])
         if options.is_zone_assumed and period.contradicts_zone(context, channels):
             options = replace(options, zone="", is_zone_assumed=False)
             return _read_with(sources, options, days, horizon, diagnostics, answers)

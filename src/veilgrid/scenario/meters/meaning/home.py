@@ -216,10 +216,12 @@ class Home:
             grid = nets
         others = self._having(_OPEN)
         steady = [c for c in others if np.count_nonzero(c.kwh > 0) > 0.9 * len(c.kwh)]
+        is_home = is_own_file or bool(self._having("consumption", *_BATTERY)) or len(steady) < 2
+        # Directions among unknown words may be parts of names, unless the values alternate.
         is_clear = all(labels.is_nameless(c.label) or c.label.is_declared for c in grid)
-        is_home = is_own_file or bool(self._having("consumption", *_BATTERY))
-        is_declared = all(column.label.is_declared for column in grid)
-        if is_declared or (is_clear and is_home) or len(steady) < 2:
+        is_clear |= bool(nets) or any(a.gives_way_to(b) for a in grid for b in grid if a is not b)
+        is_clear |= len({column.label.name for column in grid}) == 1
+        if all(column.label.is_declared for column in grid) or (is_clear and is_home):
             self._drop(others)
         self._drop(self._having(*_BATTERY))
 

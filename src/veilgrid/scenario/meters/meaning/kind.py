@@ -96,10 +96,11 @@ def _by_layout(columns: Sequence[Profile], around: Surroundings) -> bool | None:
         for column in energies
     )
     is_small = len(energies) <= 2 or len(names) == 1
-    return False if around.is_own_file and (is_small or has_bare_role) else None
+    is_export = is_small or has_bare_role or around.has_identifier
+    return False if around.is_own_file and is_export else None
 
 
-def _by_values(columns: Sequence[Profile], around: Surroundings) -> bool | None:  # noqa: ARG001
+def _by_values(columns: Sequence[Profile], around: Surroundings) -> bool | None:
     """Recognise a home: all its columns belong to the grid connection or to its balance."""
     energies = _energies(columns)
     if not 2 <= len(energies) <= BALANCE_COLUMNS_MAX or _has_one_owner(energies):
@@ -112,10 +113,16 @@ def _by_values(columns: Sequence[Profile], around: Surroundings) -> bool | None:
     ]
     if twins and 2 * len(twins) == len(active):
         return False
-    balances = find_balances(active)
     positive = [column for column in active if not column.is_negative]
+    # A member's feed-in would be negative or marked, so this is a plant behind a meter.
+    if around.is_own_file and any(
+        c.follows_sun and not (c.label.role or c.is_signed) for c in positive
+    ):
+        return False
+    balances = find_balances(active)
     for pair in find_grid_pairs(positive, positive, balances):
-        if {*active} <= {*pair}.union(*balances) and not all(c.label.role for c in pair):
+        is_explained = around.is_own_file or {*active} <= {*pair}.union(*balances)
+        if is_explained and not all(c.label.role for c in pair):
             return False
     return None
 

@@ -61,6 +61,8 @@ class Members:
             if label.is_constant and not label.unit and self._is_code(column):
                 self.doubtful[column] = "ignore"
             return label
+        if label.role in ("charge", "discharge"):
+            return label
         if label.identifier or fold_name(label.name) in self._known or labels.is_marked(label.text):
             return label
         return self._weigh_keyword(column, whole, has_siblings=has_siblings)
