@@ -39,6 +39,15 @@ def test_answers_on_a_terminal_are_saved_and_serve_every_file_of_the_layout(down
     assert (dam["meter"], dam["export_kwh"]) == ("dam", pytest.approx(CAFE.sum()))
 
 
+def test_settings_in_another_encoding_are_not_damaged(downloads, monkeypatch):
+    monkeypatch.setattr(questions, "is_interactive", lambda: True)
+    before = (downloads / "meters.toml").read_text().encode("utf-16")
+    (downloads / "meters.toml").write_bytes(before)
+    error = new_community(downloads, "first", typed="n\nexport\nimport\n").exception
+    assert "add them yourself" in str(error)
+    assert (downloads / "meters.toml").read_bytes() == before
+
+
 def test_a_script_gets_a_tried_setting_and_nothing_is_written(downloads):
     before = (downloads / "meters.toml").read_text()
     error = new_community(downloads, "first", typed="n\nexport\nimport\n").exception

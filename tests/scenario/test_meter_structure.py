@@ -325,6 +325,11 @@ def test_two_series_that_nothing_tells_apart_are_not_added():
         read(table(HOURS.repeat(2), value=np.ravel([DRAWN, FED_IN], "F")), "anna_kwh.csv")
 
 
+def test_a_repetition_of_all_times_without_readings_is_skipped():
+    text = table(usage=ANNA) + table(usage=["-"] * len(ANNA))
+    assert_energy(read(text, "anna_kwh.csv", zone=ZONE).meters["anna"], ANNA)
+
+
 def test_series_that_stand_one_below_the_other_are_one_meter(read_folder):
     text = table(Xa=DRAWN) + "\n" + table(Xb=FED_IN)
     assert_energy(read_folder({"anna.csv": text})["anna"], DRAWN, FED_IN)

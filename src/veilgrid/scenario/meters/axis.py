@@ -309,11 +309,12 @@ class RowTimes:
         """Return whether times repeat throughout, rather than in one hour or by mistake."""
         return len(np.unique(self.clock[rows])) < 0.75 * len(rows)
 
-    def axis(self, rows: Integers, is_blank: NDArray[np.bool_], *, is_strict: bool) -> Axis:
-        """Sort the rows of one series. ``is_blank`` marks the table's rows without any energy.
+    def axis(self, rows: Integers, sizes: Floats, *, is_strict: bool) -> Axis:
+        """Sort the rows of one series. ``sizes`` has each row's largest number, or -1 for none.
 
         With ``is_strict``, every interval must have exactly one row.
         """
+        is_blank = sizes <= 0
         if len(rows) > 1 and np.median(np.diff(self._walls[rows])) < 0:
             rows = rows[::-1]
         if self._zone is None and not is_strict:
@@ -332,7 +333,7 @@ class RowTimes:
         rows, instants = rows[order], instants[order]
         is_repeated = np.diff(instants, prepend=-np.inf) == 0
         # Times that repeat throughout belong to two series, even if one of them is always zero.
-        is_checked = is_strict or is_repeated.mean() > 0.25
+        is_checked = is_strict or (is_repeated & (sizes[rows] >= 0)).mean() > 0.25
         for index in np.flatnonzero(is_repeated & (is_checked | ~is_blank[rows]))[:1000]:
             row, other = rows[index], rows[index - 1]
             if is_strict or not self._zone or self._other_cells(row) != self._other_cells(other):

@@ -15,8 +15,9 @@ from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.downloads.uneven import durations
 from veilgrid.scenario.meters import registers
 from veilgrid.scenario.meters.axis import Context, RowTimes
-from veilgrid.scenario.meters.columns import Columns, RowGroup
+from veilgrid.scenario.meters.columns import Columns
 from veilgrid.scenario.meters.labels import Label, meter_unit, unit_of_cell
+from veilgrid.scenario.meters.meaning.rows import RowGroup
 from veilgrid.scenario.meters.model import Quality, Unclear
 from veilgrid.scenario.meters.settings import FileSettings, advise
 from veilgrid.scenario.meters.shapes import Grid
@@ -151,13 +152,15 @@ class TableReader:
                 ]
         parsed = parse_columns(grid.file, texts, grid.separator, self._diagnostics)
         numbers = dict(zip(columns.labels, parsed, strict=True))
-        is_blank = np.logical_and.reduce([np.nan_to_num(column.values) == 0 for column in parsed])
+        sizes = np.full(len(grid.rows), -1.0)
+        for column in parsed:
+            sizes = np.fmax(sizes, np.abs(column.values))
         is_strict = columns.is_table and len(groups) == 1
         self._marks = {position: columns.marked(position) for position in numbers}
         scaled = {position: self._scaled(position, column) for position, column in numbers.items()}
         candidates = []
         for group in groups:
-            axis = self._times.axis(group.rows, is_blank, is_strict=is_strict)
+            axis = self._times.axis(group.rows, sizes, is_strict=is_strict)
             self._report_bad_cells(axis, numbers)
             for position, (values, units) in scaled.items():
                 candidates.append(self._candidate(position, group, axis, values, units))

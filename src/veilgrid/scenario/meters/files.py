@@ -1,6 +1,7 @@
 """Find the meter files among the paths that a user gives."""
 
 import re
+import tomllib
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from os import PathLike
@@ -76,9 +77,22 @@ class MeterFiles:
 
 
 def append_settings(path: "str | PathLike[str]", text: str) -> None:
-    """Append sections to a file of settings, which keeps all that it holds."""
+    """Append sections to a file of settings, which keeps all that it holds.
+
+    Raises
+    ------
+    InputError
+        If the file is written in a way that cannot be continued. It is then left as it is.
+    """
+    before = Path(path).read_bytes() if Path(path).exists() else b""
+    addition = "\n" * bool(before) + text
+    try:
+        tomllib.loads(before.decode("utf-8-sig") + addition)
+    except ValueError:
+        problem = "cannot take the answers, because it is not UTF-8 text with sections [[meter]]"
+        raise InputError([Finding(SETTINGS_FILE, problem, f"add them yourself:\n{text}")]) from None
     with Path(path).open("a", encoding="utf-8") as stream:
-        stream.write("\n" * bool(stream.tell()) + text)
+        stream.write(addition)
 
 
 def _files_in(folder: Path, diagnostics: Diagnostics) -> dict[Path | InputFile, str]:

@@ -13,6 +13,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import Final
 
+from veilgrid.scenario.downloads import headers
 from veilgrid.scenario.downloads.time_columns import split_words
 from veilgrid.scenario.meters.layouts import Layout
 from veilgrid.tables.encoding import normalise_text
@@ -88,6 +89,14 @@ _OTHER_COMMODITY: Final = re.compile(
     r"gas|water|wasser|current|id|index|row|nr|no|factor|duration|minutes|used|charged?|"
     r"discharged?|battery"
 )
+IDENTIFIER: Final = re.compile(
+    rf"{headers.IDENTIFIER.pattern}|\b(z(ä|ae)hl\w*|metering ?point\w*|meternummer|cups|cpe|prm|"
+    r"pod|nmi|contador|anlage\w*|kunde\w*|mitglied|teilnehmer|account|contract|serial|tenant|"
+    r"flat)\b"
+)
+SERIAL_NUMBER: Final = re.compile(r"meter|zähler(nummer)?|contador|serial.*")
+PERSON: Final = re.compile(r"\b(member|bus|site|name|customer|household|mitglied|teilnehmer)\b")
+QUALITY: Final = re.compile(r"status|qualit|ersatzwert|validat|estado|^messwert |geschat|estimat")
 _EQUIPMENT: Final = re.compile(r"pv|solar|anlage|plant|batter|speicher|wallbox|charger|pump|wind")
 _BRACKET: Final = re.compile(r"\s*[\[(（]\s*(?:in )?([^\[\]()（）]*?)\s*[\])）]")
 _BARE_UNIT: Final = re.compile(r"(?:^|[\s_,./]+)(?:in[ _])?([kmg]?wh?|k[ _]wh?)$", re.IGNORECASE)

@@ -29,12 +29,15 @@ class Profile:
         The hour of the day of each row.
     read
         Returns the numbers, in kWh if the unit is known. Most tables never need them here.
+    samples
+        A few cells as the file has them, for a question.
     """
 
     header: str
     label: Label
     hours: Integers = field(repr=False)
     read: Callable[[], Floats] = field(repr=False)
+    samples: Sequence[str] = ()
 
     @cached_property
     def kwh(self) -> Floats:
