@@ -103,8 +103,11 @@ def test_fixed_prices_need_no_file():
 
 
 def test_the_advice_names_options_that_work(terms_of):
-    with pytest.raises(InputError, match=r'has one price.*--buy "market \+ 17 ct/kWh" and --sell'):
+    with pytest.raises(
+        InputError, match=r'only a market price.*--buy "market \+ 17 ct/kWh" and --sell'
+    ):
         terms_of(DOWNLOAD)
+    assert set(terms_of("price [ct/kWh]\n30\n").sell) == {0.3}
     two = pd.DataFrame({"exc_vat": MARKET, "inc_vat": 2 * MARKET}, TIMES).to_csv(index_label="time")
     with pytest.raises(InputError, match='add --price-column "exc_vat"'):
         terms_of(two)

@@ -5,7 +5,8 @@ unit of energy is worth later. That value comes from stochastic dynamic programm
 the forecast error. In each sample the store faces its share of the community's net import, and the
 site's prices (:mod:`veilgrid.control.terms`) for moving the community into import or export, or
 beyond a limit. With equal batteries and no fee, this is the policy of one large battery at the
-substation.
+substation. Batteries also keep a reserve for the limit there, and defend only a peak that they can
+hold on a bad day (:mod:`veilgrid.control.reserves`).
 
 A site needs its own model, plan and error samples, its terms, and one table of community sums
 (:func:`day_ahead_contribution`). The sums hold no error samples, because those are past readings:
@@ -20,6 +21,7 @@ import numpy as np
 
 from veilgrid.control.clearing import BUY_STEP, SELL_STEP, SURPLUS_STEP
 from veilgrid.control.model import SiteModel, Store
+from veilgrid.control.reserves import holdable_peak, is_battery, stressed_demand
 from veilgrid.control.terms import SiteTerms
 from veilgrid.control.valuation import StageCosts, expected_costs
 from veilgrid.grid.network import Floats
@@ -55,6 +57,18 @@ SURPLUS_FRACTION: Final = 0.25
 LIMIT_PENALTY: Final = 10.0
 """Cost of exceeding a limit of the site, as a multiple of the highest price."""
 
+RESERVE_VALUE: Final = 1.0
+"""What a battery's energy is worth against the substation's limit, in units of the price level.
+
+It exceeds the usual differences between prices, so the tariff does not use up the reserve.
+"""
+
+PEAK_RESERVE_VALUE: Final = 0.15
+"""The same against the site's peak charge, whose risk its error samples already price.
+
+It just exceeds the losses of a cycle, so a battery is filled for a peak even at a flat price.
+"""
+
 
 @dataclass(frozen=True)
 class StoreValue:
@@ -83,7 +97,7 @@ class Policy:
     values
         One entry for each store of the site's model.
     planned_peak : per-unit
-        The import up to which the plan accepts the peak charge.
+        The import up to which the site accepts the peak charge.
     is_damped
         If true, batteries respond gradually to prices between ``sell`` and ``buy``. With short
         intervals, an exact response would make similar batteries take turns at full power.
@@ -142,9 +156,20 @@ def make_policy(
     # loads err independently.
     sites = np.divide(sums[2], own[2], out=np.ones_like(own[2]), where=own[2] > 0.0)
     scale = np.maximum(sites, 1.0) ** np.where(model.baseline < model.load_p, 1.0, 0.5)
-    outlook = _Outlook(own[0], deviations, sums[0], deviations * scale)
-    peak = max(terms.peak_reached, float(model.net_demand(plan)[0].max()))
-    peak = peak if terms.peak_price > 0.0 else math.inf
+    # The capacity that comes and goes is that of cars, whose charging can yield to a limit.
+    inflexible = sums[0] - (sums[2] - sums[2].min()) / CAPACITY_HOURS_MAX
+    outlook = _Outlook(
+        site=own[0],
+        site_errors=deviations,
+        site_stressed=stressed_demand(own[0], hours),
+        community=sums[0],
+        community_errors=deviations * scale,
+        community_stressed=stressed_demand(inflexible, hours),
+    )
+    peak = math.inf
+    if terms.peak_price > 0.0:
+        holdable = holdable_peak(model, model.net_demand(base_plan)[0] + errors)
+        peak = max(terms.peak_reached, float(model.net_demand(plan)[0].max()), holdable)
     values, persistence = [], _persistence(deviations)
     for store in model.stores:
         capacity = _capacity(model, store, hours)
@@ -166,12 +191,17 @@ def make_policy(
 
 
 class _Outlook(NamedTuple):
-    """The expected net demands of the site and of the community, and samples of their errors."""
+    """The expected net demands of the site and of the community, and samples of their errors.
+
+    The stressed demands are those for which batteries keep a reserve.
+    """
 
     site: Floats
     site_errors: Floats
+    site_stressed: Floats
     community: Floats
     community_errors: Floats
+    community_stressed: Floats
 
 
 def _with_idle_batteries(model: SiteModel, plan: Floats) -> Floats:
@@ -266,6 +296,17 @@ def _stage_costs(
         (site_zero + np.minimum(terms.upper, peak), penalty),
         (community_origin + _share_of(terms.exchange_import_max, share), penalty),
     ]
+    if is_battery(store):
+        exchange_max = _share_of(terms.exchange_import_max, share)
+        origin = 0.0 * site_zero
+        for headroom, value in (
+            (exchange_max - share * outlook.community_stressed, RESERVE_VALUE),
+            (peak - outlook.site_stressed, PEAK_RESERVE_VALUE),
+        ):
+            # Discharging gains value as far as a stressed demand needs it; charging costs no more.
+            relief = np.minimum(planned + headroom, 0.0)
+            weight = value * terms.price_scale * (relief < 0.0)
+            hinges += [(origin + relief, weight), (origin, -weight)]
     export_max = _share_of(terms.exchange_export_max, share)
     curtailing = np.maximum(site_zero + terms.lower, community_zero - export_max)
     mirrored = [

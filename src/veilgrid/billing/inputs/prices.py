@@ -20,7 +20,7 @@ from veilgrid.billing.terms_input import (
 from veilgrid.errors import Finding
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.downloads.price_formula import warn_of_high_price
-from veilgrid.scenario.files.time_series import SinglePrice
+from veilgrid.scenario.files.time_series import BareMarketPrice
 from veilgrid.scenario.meters.model import MeterData
 from veilgrid.scenario.tariff.options import TariffOptions
 from veilgrid.tables.reader import Diagnostics, format_names
@@ -96,9 +96,9 @@ def read_price_terms(
         )
     if rule or not shared_only:  # The grid's prices then decide amounts, and not only the saving.
         diagnostics.errors += [
-            Finding(found.where, "has one price, but a bill needs buy and sell", found.advice)
+            Finding(found.where, "has only a market price, which is no retail price", found.advice)
             for found in diagnostics.warnings
-            if isinstance(found, SinglePrice)
+            if isinstance(found, BareMarketPrice)
         ]
     zeros = np.zeros(data.horizon.interval_count)
     fields: dict[str, Any] = {

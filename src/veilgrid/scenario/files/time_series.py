@@ -22,7 +22,12 @@ from veilgrid.scenario.files.devices import SERIES_OF_KIND
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.resample import TIME_COLUMNS, RowAlignment
 from veilgrid.scenario.tariff.schedule import Schedule, find_schedule
-from veilgrid.scenario.tariff.table import has_inverted_sell, read_tariff_table, reject_net_metering
+from veilgrid.scenario.tariff.table import (
+    has_inverted_sell,
+    is_market_price,
+    read_tariff_table,
+    reject_net_metering,
+)
 from veilgrid.tables.reader import (
     TOTALS_LABEL,
     Diagnostics,
@@ -38,8 +43,8 @@ from veilgrid.tables.units import format_power
 LOAD_UNITS: Final = {"load_p_mw.csv": "MW", "load_q_mvar.csv": "Mvar"}
 
 
-class SinglePrice(Finding):
-    """A warning that a tariff's only price is taken for both import and feed-in."""
+class BareMarketPrice(Finding):
+    """A warning that a wholesale price is taken for the retail prices of import and feed-in."""
 
 
 def read_loads(draft: PartialScenario, file: str) -> Floats | None:
@@ -191,7 +196,10 @@ def read_tariff(draft: PartialScenario) -> tuple[Floats, Floats] | None:
     if len(values) == 1 and "sell" in unstated:
         problem = f"has one price, which is used for {' and '.join(unstated)} without fees or taxes"
         advice = f'write e.g. {FORMULA_EXAMPLE} and sell = "market" under [tariff] in scenario.toml'
-        diagnostics.warnings.append(SinglePrice(table.file, problem, advice))
+        columns = draft.summed_columns.get((table.file, "buy"), [])
+        headers = " ".join(own.table.original_headers.get(own.name, "") for own in columns)
+        kind = BareMarketPrice if is_market_price(headers) else Finding
+        diagnostics.warnings.append(kind(table.file, problem, advice))
     elif "sell" in unstated and has_inverted_sell(buy, sell):
         problem = "has a mostly negative price for feed-in, so members pay for what they feed in"
         advice = 'if it is a credit, write sell = "-market" under [tariff] in scenario.toml'

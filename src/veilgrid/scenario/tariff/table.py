@@ -41,6 +41,7 @@ CALENDAR_ALIASES: Final = {
     "months": ("month", "season", "seasons", "monat", "monate", "saison", "jahreszeit"),
 }
 """Common names of the columns that restrict a row to some weekdays or months."""
+_MARKET: Final = re.compile(r"market|markt|spot|day ?ahead|epex|börse|wholesale")
 _NET_METERING: Final = re.compile(r"net ?meter|salder|surplus|excess|überschuss")
 
 
@@ -103,6 +104,11 @@ def reject_net_metering(table: Table, column: str, diagnostics: Diagnostics) -> 
             "remove the column and bill only shared energy with --shared-only, because the "
             "supplier nets the rest; if it is the price of all feed-in, name it sell",
         )
+
+
+def is_market_price(header: str) -> bool:
+    """Return whether a header names a wholesale price, which no supplier bills as it is."""
+    return bool(_MARKET.search(split_words(header)))
 
 
 def has_inverted_sell(buy: Floats, sell: Floats) -> bool:
