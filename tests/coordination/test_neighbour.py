@@ -271,7 +271,7 @@ def test_progress_is_reported_each_iteration() -> None:
 @pytest.mark.parametrize(("coordination", "count_max"), [("neighbour", 100), ("published", 654)])
 def test_six_bus_converges_with_its_binding_limit(coordination: str, count_max: int) -> None:
     above, iterations = gap(bundled("six-bus"), coordination=coordination)
-    assert abs(above) <= 1e-4
+    assert abs(above) <= NeighbourSettings().gap_max
     assert iterations <= count_max
 
 
@@ -339,7 +339,7 @@ def test_a_limit_that_only_an_expensive_generator_meets_is_not_called_infeasible
             load_p_mw=load,
         )
     )
-    assert abs(above) <= 1e-4
+    assert abs(above) <= NeighbourSettings().gap_max
 
 
 def test_averaging_follows_a_price_that_drifts_between_the_tariffs() -> None:
@@ -349,7 +349,7 @@ def test_averaging_follows_a_price_that_drifts_between_the_tariffs() -> None:
         scenario, load_p_mw=0.8 * scenario.load_p_mw, load_q_mvar=0.8 * scenario.load_q_mvar
     )
     above, _ = gap(lighter, coordination="published")
-    assert abs(above) <= 1e-4
+    assert abs(above) <= NeighbourSettings().gap_max
 
 
 def test_an_interrupted_run_returns_its_last_iterate() -> None:

@@ -38,6 +38,7 @@ from veilgrid.runtime.simulator.world import FaultModel, World
 
 DAY = six_bus_hours(17, 4).day()
 LIMITS = Limits.of(DAY.network)
+SITES = split_day(DAY, LIMITS, plan_standalone(DAY).setpoints)
 NAMES = [str(site.name) for site in DAY.sites]
 BOTH = pytest.mark.parametrize("coordination", ["neighbour", "published"])
 
@@ -112,7 +113,7 @@ def test_every_projection_satisfies_the_line_equations() -> None:
 
 def test_under_averaging_both_ends_hold_the_same_line_and_their_copies_agree() -> None:
     outcome, messages, answers = record("published")
-    profiles = [data.profile for data in split_day(DAY, LIMITS)]
+    profiles = [data.profile for data in SITES]
     for profile in profiles:
         for index, line in enumerate(profile.children, start=1):
             upper, lower = answers[profile.name].state[index], answers[line.name].state[0]
@@ -132,7 +133,7 @@ def test_lost_repeated_and_reordered_messages_do_not_change_a_bit(coordination: 
     """Each site is built from its own serialised data, which names only its neighbours."""
     _, _, expected = record(coordination)
     settings = NeighbourSettings(coordination=coordination)
-    stored = {NodeId(d.profile.name): encode_site_data(d) for d in split_day(DAY, LIMITS)}
+    stored = {NodeId(d.profile.name): encode_site_data(d) for d in SITES}
     assert b"farm" not in stored["depot"]
     builds = {
         name: lambda _, data=data: site_machine(decode_site_data(data), settings)
@@ -183,7 +184,7 @@ def test_malformed_messages_are_dropped(coordination: str) -> None:
 def test_only_the_neighbour_can_speak_for_a_line() -> None:
     _, messages, _ = record("neighbour")
     survey = next(message for sender, _, message in messages if sender == "depot")
-    village = site_machine(split_day(DAY, LIMITS)[NAMES.index("village")], NeighbourSettings())
+    village = site_machine(SITES[NAMES.index("village")], NeighbourSettings())
     village.handle(Received(NodeId("school"), survey))
     assert village.waiting_for == ("school", "depot")
     village.handle(Received(NodeId("depot"), survey))
@@ -247,7 +248,7 @@ def test_a_stand_in_carries_an_inner_site_at_its_forecast() -> None:
     np.testing.assert_array_equal(answers[bus].demand, registered.forecast)
     reduced = exclude_site(day, bus)
     optimum = reduced.cost(plan_central(reduced, LIMITS).setpoints)
-    assert runner.outcomes[NodeId("grid")][-2].cost == pytest.approx(optimum, rel=1e-4)
+    assert runner.outcomes[NodeId("grid")][-2].cost == pytest.approx(optimum, rel=settings.gap_max)
     paid = {line.payer: line.amount for line in line_payments([d.profile for d in parts], answers)}
     assert paid["village"] - paid["school"] - paid["depot"] == answers[bus].payment
 

@@ -24,6 +24,7 @@ class Response(NamedTuple):
     primal, dual, price_max
         The largest residuals, and the largest price. In the primal residual, squared voltages are
         multiplied by the feeder's power range, so that it does not depend on the base power.
+        The dual residual is the last change of the local step's powers, times their penalties.
     point, multiplier : (3, interval)
         Values of the site's own line that keep its limits, and the multipliers of these limits. At
         the substation, the first multiplier is the price of the exchange.

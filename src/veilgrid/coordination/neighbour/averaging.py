@@ -66,7 +66,7 @@ class Averaging:
         self.curvature = (block + block.T) / 2.0
         self.iterate = self._cold_start(surroundings) if start is None else start
         self._average = self.iterate[:, LOWER]
-        self._previous_average: Floats | None = None
+        self._previous_flow: Floats | None = None
         self._multiplier = np.zeros_like(self._average[0])
         self._targets = np.zeros((penalty.size, profile.interval_count))
         self._imbalance = np.zeros((len(self._balance), profile.interval_count))
@@ -129,14 +129,14 @@ class Averaging:
         lines = slice(0 if isinstance(self._profile.upstream, Supply) else 1, None)
         residual = (copies - average[:, np.newaxis]) * np.sqrt(self._penalty)[:, np.newaxis]
         mismatch = copies[lines, LOWER] - copies[lines, UPPER]
-        previous = average if self._previous_average is None else self._previous_average
-        self._previous_average = average
+        previous = average[0, :2] if self._previous_flow is None else self._previous_flow
+        self._previous_flow = own[0, :2]
         prices = self._penalty[0, :2] * (self.iterate[0, LOWER, :2] - average[0, :2])
         return Response(
             payload=own[0],
             residual=residual[lines].ravel(),
             primal=float(np.abs(self._primal_scale * mismatch).max(initial=0.0)),
-            dual=float(np.abs(self._penalty[0, :2] * (average - previous)[0, :2]).max()),
+            dual=float(np.abs(self._penalty[0, :2] * (own[0, :2] - previous)).max()),
             price_max=float(np.abs(prices).max()),
             point=average[0],
             multiplier=self._multiplier,

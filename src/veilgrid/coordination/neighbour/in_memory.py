@@ -13,7 +13,7 @@ import numpy as np
 from veilgrid.coordination.baselines import (
     diagnose_infeasible_sites,
     least_violation,
-    stack_site_problems,
+    plan_standalone,
 )
 from veilgrid.coordination.loop import is_feasible
 from veilgrid.coordination.neighbour.answer import SiteAnswer
@@ -34,8 +34,6 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.machine import Machine, NodeId
-from veilgrid.qp.problem import SolveStatus
-from veilgrid.qp.solve import solve
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.in_memory import InMemoryRunner
 
@@ -102,10 +100,13 @@ def plan_between_neighbours(
     InputError
         The constraints of a site are infeasible.
     """
+    standalone = plan_standalone(day)
+    if standalone.status is RunStatus.INFEASIBLE:
+        raise InputError(diagnose_infeasible_sites(list(day.sites), day.network.base_mva))
     states = warm_states(day, settings, start)
     sites = {
         NodeId(data.profile.name): site_machine(data, settings, states.get(data.profile.name))
-        for data in split_day(day, limits)
+        for data in split_day(day, limits, standalone.setpoints)
     }
     machines = {name: wrap(site) if wrap else site for name, site in sites.items()}
     history: list[Progress] = []
@@ -151,8 +152,8 @@ def collect_result(
         idle if answer.setpoints is None else answer.setpoints
         for answer, idle in zip(answers, day.load_only, strict=True)
     ]
-    if status is not RunStatus.ABORTED and not _keep_site_constraints(day, setpoints):
-        status = RunStatus.ABORTED
+    if not all(map(is_feasible, day.sites, setpoints)):
+        status = RunStatus.ABORTED  # Absurd prices from a neighbour can make a solver fail.
     violations: tuple[tuple[int, int, float], ...] = ()
     if status in (RunStatus.INFEASIBLE, RunStatus.ITERATION_LIMIT):
         violations = least_violation(day, limits)
@@ -177,18 +178,3 @@ def collect_result(
         violations=violations,
         warm=WarmStart(layout=_layout(day, settings), states=states) if is_converged else None,
     )
-
-
-def _keep_site_constraints(day: Day, setpoints: Sequence[Floats]) -> bool:
-    """Return whether set-points are feasible; absurd prices can make a site's solver fail.
-
-    Raises
-    ------
-    InputError
-        The constraints of a site have no solution.
-    """
-    pairs = zip(day.sites, setpoints, strict=True)
-    suspects = [site for site, x in pairs if not is_feasible(site, x)]
-    if suspects and solve(stack_site_problems(suspects)).status is SolveStatus.INFEASIBLE:
-        raise InputError(diagnose_infeasible_sites(suspects, day.network.base_mva))
-    return not suspects

@@ -131,12 +131,11 @@ class SiteData(NamedTuple):
     profile: SiteProfile
 
 
-def split_day(
-    day: Day, limits: Limits, forecasts: Sequence[Floats] | None = None
-) -> tuple[SiteData, ...]:
+def split_day(day: Day, limits: Limits, forecasts: Sequence[Floats]) -> tuple[SiteData, ...]:
     """Divide a day among its sites, in bus order.
 
-    ``forecasts`` holds each site's set-points at its forecast. By default, devices are idle.
+    ``forecasts`` holds each site's set-points at its forecast, which is its stand-alone plan.
+    The survey sums the forecasts, so idle devices would disclose the loads.
     """
     tree = limits.tree
     lines = _lines_of(day, limits)
@@ -145,7 +144,7 @@ def split_day(
     )
     charging = charging_injection(tree)
     parts = []
-    for bus, (site, x) in enumerate(zip(day.sites, forecasts or day.load_only, strict=True)):
+    for bus, (site, x) in enumerate(zip(day.sites, forecasts, strict=True)):
         parent = int(tree.parent[bus])
         width = site.upper - site.lower
         ranges = np.array([abs(site.inject_p) @ width, abs(site.inject_q) @ width])

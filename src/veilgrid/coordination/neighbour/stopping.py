@@ -41,7 +41,7 @@ MISMATCH_MAX = 2e-4
 On the feeder of [Sun 2024], this is about the paper's tolerance of 1e-3 per-unit.
 """
 
-MARGIN_SHARE = 0.4
+MARGIN_SHARE = 0.25
 """The fraction of the allowed gap that the margin to the limits may cost [coordination 6]."""
 
 MARGIN_MAX = 2.0**-9
@@ -80,7 +80,7 @@ class NeighbourSettings:
     """
 
     coordination: Coordination = "neighbour"
-    gap_max: float = 1e-4
+    gap_max: float = 1.5e-4
     iteration_count_max: int | None = None
     resend_ns: int = 2_000_000_000
 

@@ -31,7 +31,7 @@ ACCELERATION: Final = Acceleration(memory=15, mixing_interval=3, drift_ratio_min
 
 RELAXATION = 1.7
 
-DEMAND_PENALTY = 1.1
+DEMAND_PENALTY = 0.9
 """The penalty of a net demand, in units of the mean tariff divided by the site's power range."""
 
 STIFFNESS_MIN, STIFFNESS_BINDING, STIFFNESS_MAX = 0.003, 0.9, 9.0
@@ -93,7 +93,7 @@ class Sweep:
             self.iterate[1, 2:] *= self._stiffness > 0.0
             self._factor = start[10:]
         self._next_factor = self._factor
-        self._previous_demand = self.iterate[0, :2]
+        self._previous_local = self.iterate[0]
         self._margin = 0.0
         self._primal_scale = surroundings.primal_scale[[0, 1, 0, 1, 2]]
         self._image = self.iterate[0]
@@ -136,14 +136,15 @@ class Sweep:
         """Take the local step of the line, and eliminate this site from the projection."""
         value, multiplier = self.iterate
         point, limit_multiplier = self._step_line(value[2:] + multiplier[2:] * self._softness)
-        residual = np.concatenate([demand, point]) - value
+        local = np.concatenate([demand, point])
+        residual = local - value
         residual *= self._is_weighted
         self._image = value + RELAXATION * residual
         np.copyto(self._image[:2], demand, where=self._is_fixed)
         if iteration in UPDATE_ITERATIONS and isinstance(self._profile.upstream, Line):
             self._next_factor = self._updated_factor(limit_multiplier != 0.0)
-        movement = self._demand_penalty * (value[:2] - self._previous_demand)
-        self._previous_demand = value[:2]
+        movement = (self._weight * self._weight * (local - self._previous_local))[:4]
+        self._previous_local = local
         return Response(
             payload=self._eliminate(children),
             residual=(self._weight * residual)[self._is_weighted],
