@@ -21,7 +21,7 @@ from veilgrid.study.attacks import dispatcher
 from veilgrid.study.attacks.cases import ATTACKABLE_SCHEMES, CASES, attack_plan, default_site
 from veilgrid.study.attacks.dispatcher import PREMIUMS
 from veilgrid.study.leakage.audit import AUDITABLE_SCHEMES, audit
-from veilgrid.study.leakage.masked import _attack_linkability
+from veilgrid.study.leakage.masked import attack_linkability
 from veilgrid.study.leakage.outsider import MessageSizes, audit_public, infer_shape
 from veilgrid.study.leakage.score import RECOVERY_TOLERANCE
 from veilgrid.study.leakage.unmasking import opposite_pairs
@@ -202,8 +202,11 @@ def test_the_audit_scores_the_leakage_of_each_scheme(scheme: str) -> None:
     plan = honest("six-bus", scheme)
     site = next(i for i, s in enumerate(plan.day.sites) if s.name == "village")
     rows = by_name(audit(plan, site, SeededRandomness(3)))
-    if scheme in ("central", "ledger", "neighbour-ledger"):
+    if scheme in ("central", "ledger"):
         assert all(row.share_recovered == 1.0 for row in rows.values())
+    elif scheme == "neighbour-ledger":
+        quantities = ("net demand", "load", "schedule", "cost coefficients")
+        assert all(rows[name, "validator"].share_recovered == 1.0 for name in quantities)
     elif scheme == "alone":
         assert all(row.share_recovered == 0.0 for row in rows.values())
     else:
@@ -221,7 +224,7 @@ def test_a_site_is_recognised_on_another_day() -> None:
     assert (day.sites[site].load_p != other.sites[site].load_p).any()
     draw = SeededRandomness(3)
     with threadpool_limits(1, user_api="blas"):
-        link = _attack_linkability(day, plan.limits, other, site, draw)
+        link = attack_linkability(day, plan.limits, other, site, draw)
     assert link.max_error <= 1e-6
     assert link.share_recovered > 0.0
     stranger = next(
@@ -229,5 +232,5 @@ def test_a_site_is_recognised_on_another_day() -> None:
     )
     sites = [other.sites[stranger if i == site else i] for i in range(len(other.sites))]
     with threadpool_limits(1, user_api="blas"):
-        gone = _attack_linkability(day, plan.limits, replace(other, sites=tuple(sites)), site, draw)
+        gone = attack_linkability(day, plan.limits, replace(other, sites=tuple(sites)), site, draw)
     assert gone.share_recovered == 0.0

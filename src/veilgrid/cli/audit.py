@@ -8,24 +8,24 @@ about the input.
 """
 
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import click
 from rich.console import Console
 from rich.table import Table
 
-from veilgrid.cli.attack import DEFAULT_SCHEME, find_site_index
+from veilgrid.cli.attack import DEFAULT_SCHEME, coordination_option, find_site_index, plan_summary
 from veilgrid.cli.console import plain_console
 from veilgrid.cli.progress import show_progress
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.cli.workers import add_worker_options, show_progress_bar
-from veilgrid.coordination.outcome import RunStatus
+from veilgrid.coordination.outcome import ProgressCallback, RunStatus
 from veilgrid.errors import RunAborted
 from veilgrid.grid.day import Day
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
-from veilgrid.plan.schemes import SCHEMES
+from veilgrid.plan.schemes import SCHEMES, Scheme, get_scheme
 from veilgrid.report.summary import finite_or_none
 from veilgrid.runtime.pool import Workers, check_workers, map_unordered
 from veilgrid.scenario.folders import open_scenario
@@ -55,6 +55,12 @@ _DISPLAY_LABELS = {
 The keys are released JSON values and cannot change; each value says what its key means.
 """
 
+_MASKED_NEIGHBOURS_VERDICT = (
+    "Masking is not encryption. Workers recover schedules, forecasts, batteries and costs from the "
+    "slacks of a masked problem. Validators also hold the recovery rows, and so have the net "
+    "demand and the load. Neighbours learn as much as they do without masks."
+)
+
 
 def largest_site(day: Day) -> int:
     """Return the index of the site with the most variables, which has the most data to leak."""
@@ -76,6 +82,8 @@ def audit_summary(result: Audit) -> dict[str, Any]:
 def _verdict(result: Audit) -> str:
     """Describe what the scheme hides, or list the leaks that the audit found."""
     default_verdict = SCHEMES[result.scheme].audit_verdict
+    if SCHEMES[result.scheme].uses_masking and result.run is not None:
+        return _MASKED_NEIGHBOURS_VERDICT
     if not SCHEMES[result.scheme].uses_mpc:
         return default_verdict
     leaked = [
@@ -140,6 +148,7 @@ def _test_summaries(result: Audit) -> dict[str, Any]:
     show_default=True,
     help="Coordination scheme to audit.",
 )
+@coordination_option
 @click.option(
     "--site", help="Bus of the site to attack, or `all`. Default: the site with the most devices."
 )
@@ -152,6 +161,7 @@ def _test_summaries(result: Audit) -> dict[str, Any]:
 def audit(
     scenario: str,
     scheme: str,
+    coordination: str | None,
     site: str | None,
     other: str | None,
     jobs: int,
@@ -166,6 +176,7 @@ def audit(
     """
     workers = Workers(jobs=jobs, cluster=cluster)
     check_workers(workers)
+    scheme_record = get_scheme(scheme, coordination)
     loaded = open_scenario(scenario)
     day = loaded.day()
     is_all_sites = site == "all" and "all" not in [str(candidate.name) for candidate in day.sites]
@@ -176,12 +187,7 @@ def audit(
         (*loaded.remarks, *(other_scenario.remarks if other_scenario else ()))
     )
     with show_progress(f"{loaded.name}, audit of {scheme}") as progress:
-        # The audits of masked and sealed run the protocol themselves, so a fast plan is enough.
-        scheme_record = SCHEMES[scheme]
-        planning_scheme = (
-            "exchange" if scheme_record.uses_masking or scheme_record.uses_mpc else scheme
-        )
-        plan = plan_day(day, planning_scheme, None, progress)
+        plan = _plan_for_audit(day, scheme_record, progress)
         is_auditable_without_plan = (
             scheme_record.uses_mpc and plan.outcome.status is RunStatus.INFEASIBLE
         )
@@ -189,18 +195,18 @@ def audit(
             raise RunAborted(f"the day is {plan.outcome.status}: there is nothing to audit")
         index = largest_site(day) if site_index_option is None else site_index_option
         trials = [
-            _AuditTask(plan, site_index, seed, scheme, other_day)
+            _AuditTask(plan, site_index, seed, scheme, other_day, coordination)
             for site_index in day.flexible
             if is_all_sites
         ]
         result = (
             None
             if is_all_sites
-            else _run_audit_task(_AuditTask(plan, index, seed, scheme, other_day))
+            else _run_audit_task(_AuditTask(plan, index, seed, scheme, other_day, coordination))
         )
     if result is None:
         return _audit_all(trials, workers, warnings, loaded.name, as_json=as_json)
-    summary = {**audit_summary(result), "remarks": warnings}
+    summary = {**_site_summary(plan, result), "remarks": warnings}
     if as_json:
         click.echo(json.dumps(summary))
     else:
@@ -217,11 +223,29 @@ class _AuditTask:
     seed: int | None
     scheme: str
     other_day: Day | None
+    coordination: str | None = None
+
+
+def _plan_for_audit(day: Day, scheme: Scheme, progress: ProgressCallback | None) -> DayPlan:
+    """Plan the day. An audit that runs a protocol itself needs only a fast plan, for its limits."""
+    if scheme.is_between_neighbours:
+        return plan_day(day, "neighbour", None, progress, coordination=scheme.coordination)
+    is_run_again = scheme.uses_masking or scheme.uses_mpc
+    return plan_day(day, "exchange" if is_run_again else scheme.name, None, progress)
+
+
+def _site_summary(plan: DayPlan, result: Audit) -> dict[str, Any]:
+    """Return the JSON object of one site; between neighbours, with traffic and line payments."""
+    if result.run is None:
+        return audit_summary(result)
+    return audit_summary(result) | plan_summary(replace(plan, outcome=result.run))
 
 
 def _run_audit_task(task: _AuditTask) -> Audit:
     randomness = randomness_of(task.seed)
-    return run_audit(task.plan, task.site, randomness, task.scheme, task.other_day)
+    return run_audit(
+        task.plan, task.site, randomness, task.scheme, task.other_day, task.coordination
+    )
 
 
 def _audit_all(
@@ -239,7 +263,7 @@ def _audit_all(
                 failed[site] = job.error
                 click.echo(f"{site} failed: {job.error}", err=True)
             else:
-                summaries[site] = audit_summary(job.result)
+                summaries[site] = _site_summary(trials[0].plan, job.result)
                 if not as_json:
                     _print_audit(summaries[site], name)
             advance()

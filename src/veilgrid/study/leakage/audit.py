@@ -6,9 +6,9 @@ The audit of the masked scheme attacks the masked problems (:mod:`veilgrid.study
 For the schemes in plain text it scores what their messages disclose.
 
 In the `sealed` scheme, ADMM runs under MPC. The schemes in plain text are ``alone`` (no
-coordination), ``central`` (one planner), ``ledger`` (a central plan on a public ledger),
-``exchange`` (ADMM with a coordinator) and ``neighbour`` (the same with sums passed between adjacent
-buses, also with a ledger).
+coordination), ``central`` (one planner), ``ledger`` (a central plan on a public ledger) and
+``exchange`` (ADMM with a coordinator). Days without a coordinator are audited in
+:mod:`veilgrid.study.leakage.neighbours`.
 """
 
 from collections.abc import Callable
@@ -16,19 +16,20 @@ from typing import NamedTuple
 
 import numpy as np
 
+from veilgrid.coordination.outcome import CoordinationResult
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.plan.day_plan import DayPlan
-from veilgrid.plan.schemes import SCHEMES
+from veilgrid.plan.schemes import get_scheme
 from veilgrid.secret import Randomness
 from veilgrid.study.leakage.masked import audit_masked
+from veilgrid.study.leakage.neighbours import audit_neighbours
 from veilgrid.study.leakage.score import (
     RecoveryResult,
-    mwh_per_unit_of,
-    power_indices,
     score_guess,
     score_zero_guess,
+    true_values,
 )
 from veilgrid.study.leakage.sealed import audit_sealed
 from veilgrid.study.leakage.statistics import FamilyResult
@@ -45,6 +46,8 @@ class Audit(NamedTuple):
         Under `sealed`: statistical tests of whether views distinguish different secrets.
     controls
         Under `sealed`: attacks that get more data than any role has, and must succeed.
+    run
+        Without a coordinator: the run whose messages were attacked.
     """
 
     scheme: str
@@ -52,6 +55,7 @@ class Audit(NamedTuple):
     recovered: tuple[RecoveryResult, ...]
     tests: tuple[FamilyResult, ...] = ()
     controls: tuple[RecoveryResult, ...] = ()
+    run: CoordinationResult | None = None
 
 
 def audit(
@@ -60,6 +64,7 @@ def audit(
     randomness: Randomness,
     scheme: str | None = None,
     other: Day | None = None,
+    coordination: str | None = None,
 ) -> Audit:
     """Audit one site of a planned day.
 
@@ -72,20 +77,27 @@ def audit(
     randomness
         Source of the masks.
     scheme
-        ``None`` means the plan's scheme. ``masked`` is run again within the plan's limits, and
-        ``sealed`` from gate closure on.
+        ``None`` means the plan's scheme. ``masked`` and days between neighbours are run again
+        within the plan's limits, and ``sealed`` from gate closure on.
     other
         Another day on the same network, for re-identification; ``None`` means the same day.
+    coordination
+        The ADMM variant; ``None`` means that of the plan if ``scheme`` is ``None`` too, and
+        otherwise the scheme's own.
     """
     chosen = plan.scheme if scheme is None else scheme
     day, name = plan.day, str(plan.day.sites[site].name)
-    if SCHEMES[chosen].uses_mpc:
+    record = get_scheme(chosen, coordination or (plan.coordination if scheme is None else None))
+    if record.is_between_neighbours:
+        recovered, run = audit_neighbours(day, plan.limits, site, record, randomness, other)
+        return Audit(chosen, name, tuple(recovered), run=run)
+    if record.uses_mpc:
         # Plans that the AC check rejects are part of the day, so the initial limits are used.
         result = audit_sealed(day, Limits.of(day.network), site, randomness, other)
         return Audit(
             chosen, name, tuple(result.recovered), tuple(result.tests), tuple(result.controls)
         )
-    if SCHEMES[chosen].uses_masking:
+    if record.uses_masking:
         recovered = audit_masked(day, plan.limits, site, randomness, other)
     else:
         recovered = _AUDITS[chosen](plan, site)
@@ -96,20 +108,7 @@ def audit(
 
 
 def _true_values(plan: DayPlan, site: int) -> dict[str, tuple[Floats, str]]:
-    """Return the true quantities of a site, with their units."""
-    day, audited_site = plan.day, plan.day.sites[site]
-    x, base = plan.outcome.setpoints[site], plan.day.network.base_mva
-    truths = {
-        "net demand": (audited_site.demand_p(x) * base, "MW"),
-        "load": (audited_site.load_p * base, "MW"),
-    }
-    if len(audited_site.linear):
-        truths["schedule"] = (x[power_indices(audited_site.spans, day.interval_count)] * base, "MW")
-        truths["cost coefficients"] = (
-            audited_site.linear / mwh_per_unit_of(day),
-            f"{day.currency}/MWh",
-        )
-    return truths
+    return true_values(plan.day, site, plan.outcome.setpoints[site])
 
 
 def _audit_plain_text(role: str, method: str) -> Callable[[DayPlan, int], list[RecoveryResult]]:
@@ -186,49 +185,22 @@ def _audit_exchange(plan: DayPlan, site: int) -> list[RecoveryResult]:
     return recovered
 
 
-def _audit_neighbour(plan: DayPlan, site: int) -> list[RecoveryResult]:
-    """Read the parent's branch flow, and the balance that all neighbours see together."""
-    day, truths = plan.day, _true_values(plan, site)
-    tree = day.network.tree
-    demand, unit = truths["net demand"]
-    base = day.network.base_mva
-    flow = day.flows(plan.outcome.setpoints).active * base
-    children = np.flatnonzero(np.asarray(tree.parent) == site)
-    children = children[children != site]
-    bus_balance = flow[site] - flow[children].sum(axis=0)
-    if site == tree.root:
-        bus_balance = demand.copy()
-    recovered = [
-        score_guess("net demand", "parent", flow[site], demand, unit, "the shared branch's flow"),
-        score_guess(
-            "net demand", "all neighbours together", bus_balance, demand, unit, "balance of the bus"
-        ),
-        score_guess(
-            "load",
-            "all neighbours together",
-            np.maximum(bus_balance, 0.0),
-            truths["load"][0],
-            unit,
-            "net demand taken as the load",
-        ),
-    ]
-    recovered += [
-        score_zero_guess(name, "neighbour", truth, unit, "never leaves the site")
-        for name, (truth, unit) in truths.items()
-        if name in ("schedule", "cost coefficients")
-    ]
-    return recovered
-
-
 _AUDITS: dict[str, Callable[[DayPlan, int], list[RecoveryResult]]] = {
     "alone": _audit_alone,
     "central": _audit_plain_text("operator", "receives all data in plain text"),
     "ledger": _audit_plain_text("public", "read from the ledger"),
-    "neighbour": _audit_neighbour,
-    "neighbour-ledger": _audit_plain_text("public", "bids and iterates are recorded in plain text"),
     "exchange": _audit_exchange,
 }
 
 
-AUDITABLE_SCHEMES = (*_AUDITS, "masked", "sealed")
+AUDITABLE_SCHEMES = (
+    "alone",
+    "central",
+    "ledger",
+    "neighbour",
+    "neighbour-ledger",
+    "exchange",
+    "masked",
+    "sealed",
+)
 """The schemes that can be audited."""

@@ -44,7 +44,7 @@ PROBE_COUNT = 12
 """The number of linear programs per kind of attack. Sampling keeps an audit short."""
 
 
-class _Observation(NamedTuple):
+class Observation(NamedTuple):
     """One site's masked problem, its solution, and the truth behind them."""
 
     form: SiteForm
@@ -74,12 +74,12 @@ def audit_masked(
     observation = _observe(day, form, last, member_index, site)
     recovered = _check_slack_identity(day, limits, last)
     for role in ("worker", "validator"):
-        recovered += _attack_basic_mask(day, observation, role)
+        recovered += attack_basic_mask(day, observation, role)
     recovered += _attack_coordinator(day, observation)
     recovered.append(
-        _attack_linkability(day, limits, day if other is None else other, site, randomness)
+        attack_linkability(day, limits, day if other is None else other, site, randomness)
     )
-    recovered += _attack_options(day, observation, randomness)
+    recovered += attack_options(day, observation, randomness)
     recovered += audit_public(day, outcome.coordination, site, observation.problem)
     return recovered
 
@@ -95,11 +95,11 @@ def _form_of(day: Day, limits: Limits, site: int) -> SiteForm:
 
 def _observe(
     day: Day, form: SiteForm, last: IterationTrace, member_index: int, site: int
-) -> _Observation:
+) -> Observation:
     y = last.masked_solutions[member_index].values
     problem = last.problems[member_index]
     x = last.solutions[member_index][: form.setpoint_count]
-    return _Observation(form, problem, y, x, day.sites[site].demand_p(x))
+    return Observation(form, problem, y, x, day.sites[site].demand_p(x))
 
 
 def _check_slack_identity(day: Day, limits: Limits, last: IterationTrace) -> list[RecoveryResult]:
@@ -136,7 +136,7 @@ class _Bounds(NamedTuple):
     basis: Floats
 
 
-def _bounds(observation: _Observation) -> _Bounds:
+def _bounds(observation: Observation) -> _Bounds:
     """Read the rows of G' in their unpermuted order: lower bounds, then upper bounds."""
     variable_count, problem = observation.form.setpoint_count, observation.problem
     site = observation.form.site
@@ -151,7 +151,7 @@ def _bounds(observation: _Observation) -> _Bounds:
     return _Bounds(above_minimum, above_minimum + below_maximum, basis)
 
 
-def _attack_basic_mask(day: Day, observation: _Observation, role: str) -> list[RecoveryResult]:
+def attack_basic_mask(day: Day, observation: Observation, role: str) -> list[RecoveryResult]:
     """Recover schedules, forecasts, batteries and costs from a problem masked without options."""
     base, interval_count = day.network.base_mva, day.interval_count
     site, bounds = observation.form.site, _bounds(observation)
@@ -235,7 +235,7 @@ def _energy_paths(spans: tuple[Span, ...], bounds: _Bounds, count: int) -> Float
 
 
 def _attack_costs(
-    day: Day, observation: _Observation, bounds: _Bounds, role: str
+    day: Day, observation: Observation, bounds: _Bounds, role: str
 ) -> list[RecoveryResult]:
     """Fit cost coefficients of each device group in H' and c'."""
     site, problem, form = observation.form.site, observation.problem, observation.form
@@ -288,26 +288,25 @@ def _attack_costs(
     return [quadratic, linear]
 
 
-def _attack_coordinator(day: Day, observation: _Observation) -> list[RecoveryResult]:
+def _attack_coordinator(day: Day, observation: Observation) -> list[RecoveryResult]:
     """Recover net demand from the recovery rows, and the load with the off-ledger data."""
-    base, site = day.network.base_mva, observation.form.site
-    demand = observation.demand_p * base
-    above_minimum = _bounds(observation).above_minimum
-    guess = (observation.demand_p + site.inject_p @ np.nan_to_num(above_minimum)) * base
+    demand = observation.demand_p * day.network.base_mva
     return [
         score_guess("net demand", "coordinator", demand.copy(), demand, "MW", "recovery rows"),
-        score_guess(
-            "load",
-            "coordinator with what workers hold",
-            guess,
-            site.load_p * base,
-            "MW",
-            "net demand plus the schedule of its devices",
-        ),
+        attack_load(day, observation, "coordinator with what workers hold"),
     ]
 
 
-def _attack_linkability(
+def attack_load(day: Day, observation: Observation, role: str) -> RecoveryResult:
+    """Recover the load, for a role that has both the net demand and the masked problem."""
+    base, site = day.network.base_mva, observation.form.site
+    above_minimum = _bounds(observation).above_minimum
+    guess = (observation.demand_p + site.inject_p @ np.nan_to_num(above_minimum)) * base
+    method = "net demand plus the schedule of its devices"
+    return score_guess("load", role, guess, site.load_p * base, "MW", method)
+
+
+def attack_linkability(
     day: Day, limits: Limits, other: Day, site: int, randomness: Randomness
 ) -> RecoveryResult:
     """Re-identify a site masked on one day among all sites masked on another.
@@ -353,8 +352,8 @@ def _attack_linkability(
 # Attacks on problems that are masked with all options: scaling, permutation and decoys.
 
 
-def _attack_options(
-    day: Day, observation: _Observation, randomness: Randomness
+def attack_options(
+    day: Day, observation: Observation, randomness: Randomness
 ) -> list[RecoveryResult]:
     """Mask the same problem with every option and attack again."""
     form = observation.form
@@ -392,7 +391,7 @@ def _attack_options(
     ]
 
 
-def _masked_point(key: Mask, form: SiteForm, observation: _Observation) -> Floats:
+def _masked_point(key: Mask, form: SiteForm, observation: Observation) -> Floats:
     """Return the solution that a worker would have computed under another key."""
     stacked = np.concatenate([observation.x, form.site.demand_p(observation.x)])
     if form.has_reactive:

@@ -165,3 +165,20 @@ def power_indices(spans: tuple[Span, ...], interval_count: int) -> "np.ndarray":
         if span.group != "energy"
     ]
     return np.concatenate(chosen) if chosen else np.zeros(0, dtype=np.int64)
+
+
+def true_values(day: Day, site: int, setpoints: Floats) -> dict[str, tuple[Floats, str]]:
+    """Return the private quantities of a site at its set-points, with their units."""
+    audited_site, base = day.sites[site], day.network.base_mva
+    truths = {
+        "net demand": (audited_site.demand_p(setpoints) * base, "MW"),
+        "load": (audited_site.load_p * base, "MW"),
+    }
+    if len(audited_site.linear):
+        powers = power_indices(audited_site.spans, day.interval_count)
+        truths["schedule"] = (setpoints[powers] * base, "MW")
+        truths["cost coefficients"] = (
+            audited_site.linear / mwh_per_unit_of(day),
+            f"{day.currency}/MWh",
+        )
+    return truths
