@@ -245,12 +245,8 @@ class SafeguardedAnderson:
         self._plain_iterate, self._residual = None, np.inf
         self._extrapolation, self._step_count = 1.0, 0
 
-    def mix(self, iterate: Floats, step: Floats, *, skip_mixing: bool = False) -> Floats:
-        """Return the next iterate after the plain step ``iterate + step``. Arrays are flat.
-
-        ``skip_mixing`` disables mixing. Near the optimum, plain steps reliably reduce the remaining
-        residual, whereas mixing may not.
-        """
+    def mix(self, iterate: Floats, step: Floats) -> Floats:
+        """Return the next iterate after the plain step ``iterate + step``. Arrays are flat."""
         if self._memory == 1:
             return iterate + step
         residual = _norm(step)
@@ -262,7 +258,7 @@ class SafeguardedAnderson:
         output = iterate + step
         self._anderson.append(iterate, output)
         self._step_count += 1
-        if self._step_count % self._mixing_interval or skip_mixing:
+        if self._step_count % self._mixing_interval:
             return output
         mixed, mixed_residual = self._anderson.mix()
         self._plain_iterate, self._residual = output, residual

@@ -65,8 +65,8 @@ class ExchangeSettings:
         The largest certified relative optimality gap at which the run stops.
     violation_max : > 0, per-unit
         The largest violation of a network constraint at which the run stops.
-    deviation_max : > 0, per-unit
-        The largest deviation of flows and squared voltages from their targets at which it stops.
+    deviation_max
+        It has no effect, but is part of the stored public parameters of a day.
     penalty : > 0
         The ADMM penalty, in units of the mean tariff divided by a site's power range.
     relaxation : in [1, 2)
@@ -313,9 +313,7 @@ class Coordinator:
         """Return a new, unstarted coordinator that treats the site at ``bus`` as inflexible."""
         view = replace(self._view, flexible_buses=tuple(i for i in self.flexible_buses if i != bus))
         penalties = self.penalties.without_site(self.flexible_buses.index(bus))
-        other = Coordinator(view, self._limits, penalties, self.settings)
-        other.network.working_set_sizes = self.network.working_set_sizes
-        return other
+        return Coordinator(view, self._limits, penalties, self.settings)
 
     def _apply_penalty_scaling(self) -> None:
         """Apply the current penalty scaling factors."""
@@ -453,9 +451,7 @@ class Coordinator:
             self._movement += [(price**2).sum(axis=0), (target**2).sum(axis=0)]
         return False
 
-    def update_states(
-        self, solutions: SiteSolutions, device_cost: float = 0.0, *, skip_mixing: bool = False
-    ) -> None:
+    def update_states(self, solutions: SiteSolutions, device_cost: float = 0.0) -> None:
         """Update the states with the sites' solutions for the last targets and prices.
 
         Parameters
@@ -464,8 +460,6 @@ class Coordinator:
             The solutions of the flexible sites.
         device_cost
             The device cost of these solutions in currency, if it is known.
-        skip_mixing
-            If true, acceleration is skipped.
         """
         self._device_cost = device_cost
         target = self.result
@@ -478,9 +472,9 @@ class Coordinator:
         count = len(flexible_buses)
         state = np.concatenate([self._state_p[flexible_buses], self._state_q[flexible_buses]])
         step = self._weight * np.concatenate([residual_p, residual_q]) * self.settings.relaxation
-        mixed = self._anderson.mix(
-            (self._weight * state).ravel(), step.ravel(), skip_mixing=skip_mixing
-        ).reshape(state.shape)
+        mixed = self._anderson.mix((self._weight * state).ravel(), step.ravel()).reshape(
+            state.shape
+        )
         unweighted = np.divide(mixed, self._weight, out=state.copy(), where=self._weight > 0.0)
         self._state_p[flexible_buses], self._state_q[flexible_buses] = (
             unweighted[:count],

@@ -144,9 +144,7 @@ class AdmmLoop:
             coordinator.start(initial)
             self.iterate = coordinator.update_prices()
         else:
-            coordinator.update_states(
-                solutions, device_cost, skip_mixing=self.stopping_rule.is_gap_closed
-            )
+            coordinator.update_states(solutions, device_cost)
         self.network_result, self.dual = coordinator.result, coordinator.dual
         residual = np.abs(solutions.demand_p - self.network_result.target_p[flexible_buses])
         self.primal = coordinator.primal if not self._is_first else float(residual.max(initial=0.0))
@@ -190,7 +188,7 @@ class AdmmLoop:
         for bus in buses:
             iterate = iterate.without_site(coordinator.flexible_buses.index(bus))
             coordinator = coordinator.without_site(bus)
-        stopping_rule = replace(self.stopping_rule, failed_check=FailedCheck(), is_gap_closed=False)
+        stopping_rule = replace(self.stopping_rule, failed_check=FailedCheck())
         initial = (
             iterate
             if coordinator.flexible_buses
@@ -326,16 +324,12 @@ class CoordinationRun(NamedTuple):
     ----------
     gap_check_iterations
         The iterations in which the optimality gap was checked.
-    working_set_sizes
-        For each network step, the number of constraints in the working set after each pass of
-        constraint generation.
     excluded
         The indices of the sites that stopped responding.
     """
 
     outcome: CoordinationResult
     gap_check_iterations: Sequence[int]
-    working_set_sizes: Sequence[Sequence[int]]
     excluded: tuple[int, ...] = ()
 
 
@@ -367,10 +361,10 @@ def coordinate(
         A callback for each iteration. An exception from it ends the run.
     """
     setpoints, history = list(day.load_only), list[Progress]()
-    gap_check_iterations, working_set_sizes = list[int](), list[list[int]]()
+    gap_check_iterations = list[int]()
     violations: tuple[tuple[int, int, float], ...] = ()
     previous_day = start if isinstance(start, PricesAndTargets) else None
-    loop = _create_loop(day, limits, penalties, settings, previous_day, working_set_sizes)
+    loop = _create_loop(day, limits, penalties, settings, previous_day)
     try:
         while loop.next_subproblem is not None:
             iteration = len(history) + 1
@@ -406,7 +400,7 @@ def coordinate(
         violations=violations,
         warm=loop.iterate,
     )
-    return CoordinationRun(outcome, gap_check_iterations, working_set_sizes)
+    return CoordinationRun(outcome, gap_check_iterations)
 
 
 def _create_loop(
@@ -415,14 +409,12 @@ def _create_loop(
     penalties: Penalties,
     settings: ExchangeSettings,
     previous_day: PricesAndTargets | None,
-    working_set_sizes: list[list[int]],
 ) -> AdmmLoop:
     coordinator = Coordinator(CoordinatorView.of(day), limits, penalties, settings)
     stopping_rule, fixed_demand = (
         StoppingRule.of(day, limits, settings),
         day.demands(list(day.load_only)),
     )
-    coordinator.network.working_set_sizes = working_set_sizes
     return AdmmLoop(coordinator, stopping_rule, *fixed_demand, previous_day=previous_day)
 
 

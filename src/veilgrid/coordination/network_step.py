@@ -90,12 +90,6 @@ class NetworkStep:
         The change of a bus's target per unit of price. It is zero for an inflexible bus.
     shadow_price_max : > 0, currency per unit of a row scaled to largest coefficient one
         The upper bound of a shadow price. A constraint that reaches it is considered infeasible.
-
-    Attributes
-    ----------
-    working_set_sizes
-        For each step, the size of the working set after each pass. In a distributed run, neighbours
-        would exchange these constraints.
     """
 
     def __init__(
@@ -115,7 +109,6 @@ class NetworkStep:
         )
         self.tightening_margin = 0.0
         self.penalty_scale = np.ones(len(buy))
-        self.working_set_sizes: list[list[int]] = []
         self._working_sets = [_WorkingSet() for _ in buy]
 
     def set_penalty_scale(self, penalty_scale: Floats) -> None:
@@ -154,9 +147,6 @@ class NetworkStep:
             The net demand plus the price divided by the penalty, or the net demand alone at an
             inflexible bus.
         """
-        self.working_set_sizes.append(
-            [sum(len(working_set.row_indices) for working_set in self._working_sets)]
-        )
         total, inverse_penalty = state_p.sum(axis=0), float(self.inverse_penalty_p.sum())
         if inverse_penalty > 0.0:
             price = np.clip(self.penalty_scale * total / inverse_penalty, self.sell, self.buy)
@@ -204,10 +194,6 @@ class NetworkStep:
                     self._solve_dual(interval, state_p, state_q, price, price_p, price_q, rent)
                     changed_intervals.append(interval)
             pending = np.array(changed_intervals, dtype=np.int64)
-            if len(pending):
-                self.working_set_sizes[-1].append(
-                    sum(len(working_set.row_indices) for working_set in self._working_sets)
-                )
 
     def _add_most_violated(self, interval: int, excess: Floats) -> bool:
         """Add the most violated constraints to the working set, and return whether any was new."""

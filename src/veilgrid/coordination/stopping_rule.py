@@ -53,8 +53,6 @@ class StoppingRule:
         The smallest denominator of relative gaps, which are otherwise relative to the plan's cost.
     failed_check
         The residual and the gap at the last failed check.
-    is_gap_closed
-        True if the last gap was small enough, though sites may still be too far from their targets.
     """
 
     limits: Limits
@@ -63,9 +61,7 @@ class StoppingRule:
     settings: ExchangeSettings
     reference_cost_min: float
     failed_check: FailedCheck = field(default_factory=FailedCheck)
-    is_gap_closed: bool = False
     _relative_network_gap: float = np.inf
-    _deviation: float = 0.0
 
     @classmethod
     def of(cls, day: Day, limits: Limits, settings: ExchangeSettings) -> "StoppingRule":
@@ -115,36 +111,14 @@ class StoppingRule:
                 return False
         gap_max, denominator = self.settings.gap_max, self.reference_cost(demand_p, device_cost)
         self._relative_network_gap = self.network_gap(target, demand_p, demand_q) / denominator
-        self._deviation = self._deviation_from_targets(target, demand_p, demand_q)
         is_small = self._relative_network_gap <= gap_max
-        if is_small and self.is_gap_closed:
-            return self._deviation <= self.settings.deviation_max
         return is_small and self.failed_check.should_retry(
             residual, self._relative_network_gap, gap_max
         )
 
     def is_met(self, gap: float, residual: float) -> bool:
         """Return whether a certified gap ends the run, and record the check if it failed."""
-        self.is_gap_closed = gap <= self.settings.gap_max
-        if not self.is_gap_closed:
+        is_gap_closed = gap <= self.settings.gap_max
+        if not is_gap_closed:
             self.failed_check = FailedCheck(residual, gap - self._relative_network_gap)
-        return self.is_gap_closed and self._deviation <= self.settings.deviation_max
-
-    def _deviation_from_targets(
-        self, target: NetworkStepResult, demand_p: Floats, demand_q: Floats
-    ) -> float:
-        """Return the largest deviation of flows and squared voltages from targets, in per-unit."""
-        if self.settings.deviation_max == np.inf:
-            return 0.0
-        tree = self.limits.tree
-        actual, planned = (
-            linear_flows(tree, demand_p, demand_q),
-            linear_flows(tree, target.target_p, target.target_q),
-        )
-        others = np.arange(len(tree)) != tree.root
-        active_error = float(np.abs(actual.active - planned.active)[others].max(initial=0.0))
-        if self.limits.are_absent:
-            return active_error
-        reactive_error = np.abs(actual.reactive - planned.reactive)[others].max(initial=0.0)
-        voltage_error = np.abs(actual.voltage_squared - planned.voltage_squared).max()
-        return max(active_error, float(reactive_error), float(voltage_error))
+        return is_gap_closed

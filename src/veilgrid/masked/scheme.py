@@ -203,7 +203,7 @@ def _coordinate(
     session, excluded = _require(masked_day.operator.session), _excluded_buses(masked_day)
     if excluded and set(day.flexible) <= set(excluded):  # Nothing is left to coordinate.
         return CoordinationRun(
-            plan_central(reduce(exclude_site, excluded, day), limits), (), (), excluded
+            plan_central(reduce(exclude_site, excluded, day), limits), (), excluded
         )
     loop, names = session.loop, () if violations else masked_day.membership.clients
     outcome = CoordinationResult(
@@ -216,9 +216,7 @@ def _coordinate(
         violations=violations,
         warm=loop.iterate,
     )
-    return CoordinationRun(
-        outcome, session.gap_check_iterations, loop.coordinator.network.working_set_sizes, excluded
-    )
+    return CoordinationRun(outcome, session.gap_check_iterations, excluded)
 
 
 def _excluded_buses(masked_day: MaskedDay) -> tuple[int, ...]:
