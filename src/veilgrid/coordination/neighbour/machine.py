@@ -153,6 +153,7 @@ class SiteMachine:
         self._sent_down: dict[str, Down] = {}
         self._margin = 0.0
         self._is_probe = False
+        self._state = np.zeros(0)
         self._solution = LocalSolution(profile.forecast, profile.forecast_cost)
         self._best_response = self._solution
         self._multiplier = np.zeros((3, profile.interval_count))
@@ -373,11 +374,15 @@ class SiteMachine:
         method_type = _METHODS[self._settings.coordination][0]
         self._method = method_type(self.profile, surroundings, self._start)
         if isinstance(upstream, Supply):
-            self._stopping_rule = StoppingRule(upstream, surroundings, self._settings)
+            self._stopping_rule = StoppingRule(
+                upstream, surroundings, self._settings, is_warm=self._start is not None
+            )
         return units
 
     def _apply_step(self, subtree: Report, step: Step) -> list[DownBody]:
         method, upstream, count = self._method, self.profile.upstream, self.profile.interval_count
+        if step.prices:  # The run may end here, and the next iterate has not been tried.
+            self._state = method.save()
         output, payloads = method.finish(decode_rows(step.payload, count) if step.payload else None)
         mixing = Mixing(decode_doubles(step.weights), step.extrapolation, step.is_restart)
         method.iterate = self._history.mix(method.iterate, output, mixing)
@@ -423,5 +428,5 @@ class SiteMachine:
             price=self._prices,
             device_cost=self._solution.device_cost,
             setpoints=self._solution.setpoints,
-            state=self._method.save() if self.iteration else np.zeros(0),
+            state=self._state,
         )

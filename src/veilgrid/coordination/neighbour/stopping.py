@@ -181,9 +181,15 @@ class StoppingRule:
     """
 
     def __init__(
-        self, supply: Supply, surroundings: Surroundings, settings: NeighbourSettings
+        self,
+        supply: Supply,
+        surroundings: Surroundings,
+        settings: NeighbourSettings,
+        *,
+        is_warm: bool,
     ) -> None:
         self._supply = supply
+        self._is_warm = is_warm
         self._gap_max = settings.gap_max
         self._iteration_count_max = (
             settings.iteration_count_max or ITERATION_COUNTS_MAX[settings.coordination]
@@ -240,7 +246,8 @@ class StoppingRule:
         if is_suspect and is_probe_due and self._excess > 0.0:
             self.probe_scale = max(PROBE_PRICE_FACTOR / price_factor, 1.0)
             self._next_probe = iteration + max(PROBE_PAUSE_MIN, iteration // 3)
-        if feeder.margin_cost > 0.0 and iteration % MARGIN_INTERVAL == 0:
+        is_margin_due = iteration % MARGIN_INTERVAL == 0 or (self._is_warm and iteration == 1)
+        if feeder.margin_cost > 0.0 and is_margin_due:
             margin = min(MARGIN_SHARE * self._allowed_gap / feeder.margin_cost, MARGIN_MAX)
             if not self.margin / 1.3 < margin < 1.5 * self.margin:  # Every change costs iterations.
                 self.margin = margin
