@@ -366,8 +366,9 @@ SCHEMES: dict[str, Scheme] = {
                 "tariff. Device data and set-points are not sent."
             ),
             audit_verdict=(
-                "Devices and costs stay at the site. Its neighbours together know its net demand "
-                "in every interval. At the end of a feeder, the upstream neighbour alone knows it."
+                "Device data and schedules stay at the site. Its neighbours together know its net "
+                "demand in every interval, and what its devices cost. At the end of a feeder, the "
+                "upstream neighbour alone knows both."
             ),
         ),
         Scheme(
