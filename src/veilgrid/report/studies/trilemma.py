@@ -223,8 +223,9 @@ def _convergence(summary: Summary) -> Section:
         for row, day in zip(rows, days, strict=True):
             row.append(f"{day['paper']['iterations']:,}" if day["paper"] else "–")
         caption += (
-            " Our averaging differs from the published one in its penalties, which are in the "
-            "day's natural units, and it stops by the duality gap instead of the residuals."
+            " Our averaging needs fewer iterations than the published one, because it starts from "
+            "the sites' stand-alone plans, has penalties in the day's natural units, uses Anderson "
+            "acceleration, and stops by the duality gap instead of the residuals."
         )
     return Section(
         heading="Convergence",
