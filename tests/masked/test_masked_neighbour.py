@@ -12,6 +12,7 @@ from veilgrid.errors import InputError
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.ledger.neighbour.application import Fault
 from veilgrid.ledger.pbft.export import check_export
+from veilgrid.masked.masking.dense_solver import DenseSolver
 from veilgrid.masked.neighbour.scheme import fix_at_setpoints, plan_verified
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.plan.settlement import settle
@@ -86,7 +87,9 @@ def test_the_substation_is_excluded_like_any_site(kind: str) -> None:
 
 
 def test_a_false_linear_cost_is_found_without_masks_too() -> None:
-    outcome = run(("site:a", "falsifying"), worker_count=0)
+    outcome = run(
+        ("site:a", "falsifying"), worker_count=0, settings=NeighbourSettings(iteration_count_max=5)
+    )
     assert "is not optimal" in outcome.faults["a"][1]
 
 
@@ -123,6 +126,21 @@ def test_a_worker_that_signs_a_wrong_solution_is_banned(kind: str) -> None:
 
 def test_a_worker_at_the_edge_of_the_tolerance_gets_no_site_blamed() -> None:
     outcome = run(("worker-1", "borderline"), ("worker-2", "borderline"))
+    assert (outcome.faults, outcome.banned_workers) == ({}, ())
+    assert_right(outcome.coordination)
+
+
+def test_a_task_that_no_worker_can_solve_costs_no_time_and_blames_nobody(monkeypatch) -> None:
+    """The dense solver misses the tolerance on some degenerate linear programs."""
+
+    def fail(_solver, _linear):
+        raise np.linalg.LinAlgError
+
+    def check_nobody_is_passed_over(day) -> None:
+        assert not any(site.solver.late | site.solver.wrong for site in day.sites if site.solver)
+
+    monkeypatch.setattr(DenseSolver, "solve", fail)
+    outcome = run(inspect=check_nobody_is_passed_over)
     assert (outcome.faults, outcome.banned_workers) == ({}, ())
     assert_right(outcome.coordination)
 

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, Protocol
 
 import msgspec
 import numpy as np
-from scipy import linalg
+from scipy import linalg, sparse
 
 from veilgrid.coordination.loop import is_feasible
 from veilgrid.coordination.neighbour.site_data import SiteProfile
@@ -33,6 +33,7 @@ from veilgrid.masked.masking.dense_solver import (
     PRIMAL_MAX,
     DenseSolution,
     certificate,
+    quantise_solution,
 )
 from veilgrid.masked.masking.site_problem import SiteForm, site_form
 from veilgrid.masked.masking.transform import Mask, MaskedProblem, RecoveryRows, generate_mask
@@ -41,6 +42,8 @@ from veilgrid.masked.neighbour.messages import UsedSolution
 from veilgrid.masked.site import SeedExpander
 from veilgrid.masked.task import with_linear
 from veilgrid.masked.worker import decode_problem
+from veilgrid.qp.problem import QuadraticProgram
+from veilgrid.qp.solve import SolveSettings, solve
 
 DEMAND_MAX_PU: Final = 1e9
 COST_MAX: Final = 1e15
@@ -218,6 +221,34 @@ class MaskedSite(NamedTuple):
         site = self.form.site
         return np.clip(self.mask.recover(y.values)[: len(site.linear)], site.lower, site.upper)
 
+    def solve(self, request: SolveRequest) -> DenseSolution:
+        """Solve a request unmasked, which is sparse and more accurate, and mask the solution.
+
+        The mask keeps the rows and their slacks, so the multipliers stay the same.
+        """
+        form, problem = self.form, self.form.problem
+        penalty = sparse.kron(request.curvature, sparse.identity(form.site.interval_count))
+        no_penalty = sparse.csr_matrix((form.setpoint_count, form.setpoint_count))
+        program = QuadraticProgram(
+            quadratic=sparse.csc_matrix(
+                form.unpenalised_quadratic + sparse.block_diag([no_penalty, penalty])
+            ),
+            linear=np.concatenate([form.site.linear, request.price.ravel()]),
+            matrix=sparse.csc_matrix(sparse.vstack([problem.matrix, problem.equality_matrix])),
+            lower=np.concatenate([np.full(len(problem.bound), -np.inf), problem.equality_rhs]),
+            upper=np.concatenate([problem.bound, problem.equality_rhs]),
+        )
+        solution = solve(program, settings=SolveSettings(tolerance=1e-11))
+        y = _masked_point(self.mask, solution.x)
+        return quantise_solution(y, solution.multipliers[: len(problem.bound)], solution.backend)
+
+
+def _masked_point(mask: Mask, x: Floats) -> Floats:
+    """Return the masked variables of a point that satisfies the equality rows."""
+    key = mask.recovery_rows_for(slice(None))
+    gram = key.matrix.T @ key.matrix
+    return np.asarray(linalg.solve(gram, key.matrix.T @ (x - key.offset), assume_a="pos"))
+
 
 def mask_site(site: Site, standalone: Floats, seed: bytes) -> MaskedSite:
     """Mask a site's problem and its stand-alone set-points with the key from a secret seed."""
@@ -225,10 +256,10 @@ def mask_site(site: Site, standalone: Floats, seed: bytes) -> MaskedSite:
     mask = generate_mask(
         replace(form.problem, quadratic=form.unpenalised_quadratic), SeedExpander(seed)
     )
-    key = mask.recovery_rows_for(slice(None))
     x = np.concatenate([standalone, site.demand_p(standalone), site.demand_q(standalone)])
-    y = linalg.solve(key.matrix.T @ key.matrix, key.matrix.T @ (x - key.offset), assume_a="pos")
-    cost_at_zero = site.cost(key.offset[: form.setpoint_count])
+    y = _masked_point(mask, x)
+    origin = mask.recover(np.zeros_like(y))
+    cost_at_zero = site.cost(origin[: form.setpoint_count])
     bid = MaskedBid(mask.masked_problem(), mask.recovery_rows_for(form.coupling), cost_at_zero, y)
     return MaskedSite(form, mask, bid)
 

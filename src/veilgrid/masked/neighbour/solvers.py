@@ -1,12 +1,14 @@
 """How a site obtains its local solutions: from workers, or by itself [verification 2]."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple, Protocol
 
 import numpy as np
 
 from veilgrid.coordination.neighbour.subproblem import LocalSolution, SolveRequest
 from veilgrid.coordination.public.float_bytes import decode_doubles, encode_doubles
+from veilgrid.errors import SolverFailed
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 from veilgrid.ledger.day.client import LedgerMembership, client_of, send_all
@@ -25,9 +27,8 @@ from veilgrid.masked.masking.transform import MaskedProblem
 from veilgrid.masked.messages import BEST_RESPONSE, PROXIMAL, FetchProblem, SolutionMessage
 from veilgrid.masked.neighbour.bids import MaskedSite, PlainBid, problem_data
 from veilgrid.masked.neighbour.messages import MaskedTask, WrongSolution
-from veilgrid.masked.neighbour.worker import OWN_TOLERANCE_SHARE, solve_checked
-from veilgrid.masked.task import SolveTask, TaskSolver, make_task
-from veilgrid.signature import SupportsSigning
+from veilgrid.masked.neighbour.worker import OWN_TOLERANCE_SHARE
+from veilgrid.masked.task import make_task
 
 WORKER_TIMER: Final = "worker"
 
@@ -111,7 +112,7 @@ class OutsourcedSolver:
     """The solver of a site that masks its problem. It trusts no solution that it has not checked.
 
     A worker that is late is passed over until it has answered, and one that is wrong for good. If
-    no worker is left, the site solves the masked problem itself.
+    no worker is left, the site solves the problem itself.
 
     Attributes
     ----------
@@ -119,16 +120,13 @@ class OutsourcedSolver:
         The workers that are passed over.
     """
 
-    def __init__(
-        self, masked: MaskedSite, membership: LedgerMembership, signer: SupportsSigning
-    ) -> None:
+    def __init__(self, masked: MaskedSite, membership: LedgerMembership) -> None:
         self.masked = masked
         self.bid = masked.bid.encode()
         self.late: set[str] = set()
         self.wrong: set[str] = set()
         self._membership = membership
         self._site = client_of(str(masked.form.site.name))
-        self._own_solver = TaskSolver(self._site, signer)
         self._open: _OpenRequest | None = None
         self._task: MaskedTask | None = None
         self._is_retry_due = False
@@ -153,9 +151,8 @@ class OutsourcedSolver:
             case Received(task.worker, SolutionMessage() as message):
                 if message.commitment.task == task.digest:
                     return self._check(self._open, self._task, message)
-            case Computed(SolveTask() as job, submission) if job == task and submission is not None:
-                message = SolutionMessage.of(self._site, task.iteration, submission)
-                return self._check(self._open, self._task, message)
+            case Computed(job, Solved() as solved) if job == task:
+                return self._finish(solved)
             case TimerFired(name) if name == WORKER_TIMER and task.worker != self._site:
                 self.late.add(task.worker)
                 return self._pass_over(self._open, task.worker)
@@ -188,9 +185,14 @@ class OutsourcedSolver:
         self._task = MaskedTask(task, problem.digest, encode_doubles(problem.linear))
         self._is_retry_due = False
         if worker == self._site:
-            return [Compute(task, solve_checked, (self._own_solver, task, problem))]
+            return [Compute(task, _solve_alone, (self.masked, request))]
         timeout_ns = self._membership.timeouts.worker_ns
         return [Send(NodeId(worker), self._task), SetTimer(WORKER_TIMER, timeout_ns)]
+
+    def _finish(self, solved: Solved) -> Solved:
+        self._open = None
+        self._task = None
+        return solved
 
     def _check(
         self, open_request: _OpenRequest, task: MaskedTask, message: SolutionMessage
@@ -202,14 +204,10 @@ class OutsourcedSolver:
                 )
 
         worker = task.task.worker
-        values = evaluate(OWN_TOLERANCE_SHARE if worker == self._site else WORKER_TOLERANCE_SHARE)
+        values = evaluate(WORKER_TOLERANCE_SHARE)
         if values is not None:
-            self._open = None
-            self._task = None
-            return Solved(message.variables, message.multipliers, values)
-        if worker == self._site:
-            return []
-        if evaluate(1.0) is not None:  # It is inaccurate, but not wrong.
+            return self._finish(Solved(message.variables, message.multipliers, values))
+        if not message.variables or evaluate(1.0) is not None:  # Declined, or only inaccurate.
             return self._pass_over(open_request, worker)
         self.wrong.add(worker)
         proof = WrongSolution(task, problem_data(open_request.problem), message)
@@ -217,3 +215,14 @@ class OutsourcedSolver:
             *send_all(self._membership.validators, proof),
             *self._pass_over(open_request, worker),
         ]
+
+
+def _solve_alone(masked: MaskedSite, request: SolveRequest) -> Solved | None:
+    """Solve without a worker; return None if a falsified message has made that impossible."""
+    with np.errstate(all="ignore"), suppress(ValueError, SolverFailed):
+        solution = masked.solve(request)
+        variables = solution.y.astype("<i8").tobytes()
+        multipliers = solution.multipliers.astype("<i8").tobytes()
+        values = masked.bid.evaluate(request, variables, multipliers, OWN_TOLERANCE_SHARE)
+        return None if values is None else Solved(variables, multipliers, values)
+    return None

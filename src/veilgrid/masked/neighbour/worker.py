@@ -1,10 +1,11 @@
 """The worker of a day between neighbours, which solves and signs masked problems [verification 2].
 
-It receives no recovery rows. It signs a solution only after it has checked it, so that no problem
-can make it sign a proof against itself.
+It receives no recovery rows. It checks a solution before it signs it, so that no problem can make
+it sign a proof against itself. It declines a task that it cannot solve with an empty solution.
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -26,12 +27,18 @@ from veilgrid.machine import (
     Send,
     TimerFired,
 )
-from veilgrid.masked.masking.dense_solver import DUAL_MAX, GAP_MAX, PRIMAL_MAX, certificate
+from veilgrid.masked.masking.dense_solver import (
+    DUAL_MAX,
+    GAP_MAX,
+    PRIMAL_MAX,
+    DenseSolution,
+    certificate,
+)
 from veilgrid.masked.masking.transform import MaskedProblem, linear_digest
 from veilgrid.masked.messages import FetchProblem, ProblemData, SolutionMessage
 from veilgrid.masked.neighbour.messages import MaskedTask
 from veilgrid.masked.neighbour.result import summarise
-from veilgrid.masked.task import SolveTask, TaskSolver, WorkerSolution, with_linear
+from veilgrid.masked.task import SolveTask, TaskSolver, WorkerSolution, sign_solution, with_linear
 from veilgrid.masked.worker import decode_problem
 from veilgrid.signature import SupportsSigning
 
@@ -45,18 +52,18 @@ _PROBLEMS_PER_SITE: Final = 2
 """A site has one problem with the penalty and one without."""
 
 
-def solve_checked(
-    solver: TaskSolver, task: SolveTask, problem: MaskedProblem
-) -> WorkerSolution | None:
-    """Solve and sign a task; return None if the problem has no solution within the tolerances."""
-    with np.errstate(all="ignore"):
-        try:
-            submission = solver.solve(task, problem)
-        except (ValueError, ArithmeticError, VeilgridError):  # The problem is untrusted.
-            return None
-        residuals = certificate(problem, submission.solution)
+def solve_checked(solver: TaskSolver, task: SolveTask, problem: MaskedProblem) -> WorkerSolution:
+    """Solve and sign a task. The solution is empty unless it is within the tolerances."""
     limits = (OWN_TOLERANCE_SHARE * limit for limit in (PRIMAL_MAX, DUAL_MAX, GAP_MAX))
-    return submission if residuals.is_accepted(*limits) else None
+    # The problem is untrusted, and may make a solver fail in any way.
+    with np.errstate(all="ignore"), suppress(ValueError, ArithmeticError, VeilgridError):
+        submission = solver.solve(task, problem)
+        if certificate(problem, submission.solution).is_accepted(*limits):
+            return submission
+    empty = np.zeros(0, dtype=np.int64)
+    return sign_solution(
+        task, DenseSolution(y=empty, multipliers=empty), solver.name, solver.signer
+    )
 
 
 @dataclass(slots=True)
@@ -160,15 +167,12 @@ class Worker:
         arguments = (customer.solver, request.task, with_linear(base, linear))
         return [Compute(request.task, solve_checked, arguments)]
 
-    def _on_solved(self, task: SolveTask, submission: WorkerSolution | None) -> list[Effect]:
+    def _on_solved(self, task: SolveTask, submission: WorkerSolution) -> list[Effect]:
         customer = self._customers[task.site]
         customer.is_busy = False
-        effects: list[Effect] = []
-        if submission is not None:
-            submission = self._prepare_submission(task, submission)
-            customer.answer = SolutionMessage.of(task.site, task.iteration, submission)
-            effects.append(Send(self.membership.process_of(task.site), customer.answer))
-        return [*effects, *self._start(customer)]
+        submission = self._prepare_submission(task, submission)
+        customer.answer = answer = SolutionMessage.of(task.site, task.iteration, submission)
+        return [Send(self.membership.process_of(task.site), answer), *self._start(customer)]
 
     def _prepare_submission(self, task: SolveTask, submission: WorkerSolution) -> WorkerSolution:  # noqa: ARG002
         """Return the solution to send. A dishonest worker overrides this."""
