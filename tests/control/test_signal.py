@@ -70,7 +70,7 @@ def test_the_noise_shrinks_with_the_interval_but_not_to_zero(remaining, noise) -
 
 def test_the_parties_open_the_same_comparisons_for_all_curves_that_clear_at_zero() -> None:
     class Recorder(CleartextEngine):
-        def open_negative(self, x, dropped_bits=0):
+        def open_negative(self, x, dropped_bits=0, **_row):
             opened.append((yield from super().open_negative(x, dropped_bits)))
             return opened[-1]
 

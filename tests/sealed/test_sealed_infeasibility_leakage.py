@@ -117,9 +117,9 @@ class Watched(CleartextEngine):
         super().__init__()
         self.opened: list[int] = []
 
-    def open(self, x: Shares) -> MpcCoroutine[list[int]]:
+    def open(self, x: Shares, disclosure=None) -> MpcCoroutine[list[int]]:
         """Reveal the numbers and record them."""
-        result = yield from super().open(x)
+        result = yield from super().open(x, disclosure)
         self.opened += result
         return result
 

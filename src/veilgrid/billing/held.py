@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.billing import protocol
 from veilgrid.billing.protocol import PaddedOutput
 from veilgrid.billing.rounding import energy_cents
@@ -30,6 +31,10 @@ from veilgrid.mpc.rounds import Round
 from veilgrid.secret import Secret
 
 _CENTS_LABEL: Final = b"billing cents"
+
+
+class _TooFewReadings(Exception):
+    """Too few members have valid readings, so the attempt ends without outputs."""
 
 
 class HeldOutput(msgspec.Struct, frozen=True):
@@ -105,10 +110,16 @@ def compute_held(
             own = shifted[row].with_bound(inputs[name].bound)
             inputs[name] = concatenate([inputs[name][: size - 2], own, inputs[name][size - 1]])
     powers_kw = {name: power_kw for name, power_kw in powers_kw.items() if name not in metered}
-    shared, values, reasons = yield from protocol.compute_outputs(
-        mpc, terms, inputs, rejected, powers_kw
-    )
-    if not is_enough({m.name for m, why in zip(terms.members, reasons, strict=True) if not why}):
+
+    def check_group(members: set[str]) -> None:
+        if not is_enough(members):
+            raise _TooFewReadings
+
+    try:
+        shared, values, reasons = yield from protocol.compute_outputs(
+            mpc, terms, inputs, rejected, check_group, powers_kw
+        )
+    except _TooFewReadings:
         yield from mpc.verify_and_agree()
         return [], []
     cents = yield from energy_cents(mpc, terms, shared.totals)
@@ -126,7 +137,9 @@ def compute_held(
         )
         for members in sets
     ]
-    opened = yield from mpc.open_words(mpc.source.add_known(concatenate(parts).data, pads))
+    opened = yield from mpc.open_words(
+        mpc.source.add_known(concatenate(parts).data, pads), disclosures.BILL_TOTALS
+    )
     padded = [bytes(bytes_of(p)) for p in np.split(opened, np.cumsum([*map(len, parts)])[:-1])]
     outputs = [
         HeldOutput(

@@ -28,13 +28,14 @@ its magnitude. The key applies to each meter, so a *member* of the key is a `Con
 *row* is its index.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import product
 from typing import Final
 
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.billing.rates import FACTOR_BITS, Rates, RateTable, price_units
 from veilgrid.billing.terms import PRICE_DECIMALS, WEIGHT_SUM_MAX, BillingTerms
 from veilgrid.billing.totals import MICRO, MeterSeries
@@ -214,7 +215,8 @@ class _Community:
             allowed = (_RANGE_CHECK_GROUP * limits[rows]).repeat(len(magnitudes) // len(rows))
             excesses = yield from mpc.is_negative(mpc.constant(allowed) - magnitudes)
             is_valid = yield from mpc.is_zero(excesses.sum(len(excesses) // len(rows)))
-            for index in np.flatnonzero((yield from mpc.open(is_valid))).tolist():
+            verdicts = yield from mpc.open(is_valid, disclosures.INPUT_CHECKS)
+            for index in np.flatnonzero(verdicts).tolist():
                 self.drawn[rows[index]] = self._row(imported, index).with_bound(self.bound)
                 self.exported[rows[index]] = self._row(fed_in, index).with_bound(self.bound)
                 valid.append(rows[index])
@@ -292,7 +294,7 @@ class _Community:
             is_stable = yield from self.mpc.is_zero(
                 (previous.uncovered_weight - coverage.uncovered_weight).sum()
             )
-            if (yield from self.mpc.open(is_stable)) == [1]:
+            if (yield from self.mpc.open(is_stable, disclosures.BILL_PASSES)) == [1]:
                 return coverage
 
     def ratios(
@@ -442,18 +444,24 @@ def compute_shared_totals(
     terms: BillingTerms,
     readings: Mapping[str, Shares],
     powers_kw: Mapping[str, float] | None = None,
+    check_group: Callable[[set[str]], None] | None = None,
 ) -> MpcCoroutine[SharedTotals]:
     """Compute all members' totals without revealing them.
 
     ``readings`` holds the `reading_count` values of each connection that submitted them. They
     must be within the bound that their shares state, which may exceed `reading_limit`.
     ``powers_kw`` has the connections whose power is lower than that of the terms.
+    ``check_group`` gets the members with valid readings, and raises if they are too few. Until
+    then, only range checks have been opened.
     """
     community = _Community(mpc, terms)
     names = [connection.name for connection in community.table.connections]
     rows = {name: row for row, name in enumerate(names)}
     limits = np.array([reading_limit(terms, (powers_kw or {}).get(name, np.inf)) for name in names])
     valid = yield from community.split({rows[name]: own for name, own in readings.items()}, limits)
+    mpc.narrow_group(names[row] for row in valid)
+    if check_group is not None:
+        check_group({terms.members[community.table.connections[row].member].name for row in valid})
     yield from community.estimate_missing(valid)
     yield from community.apply_factors()
     demand, generation = community.total(community.imported), community.total(community.fed_in)

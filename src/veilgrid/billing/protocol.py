@@ -14,13 +14,14 @@ stores it in its *mailbox*. Client names contain the digest of the billing terms
 members), so a member's submission counts only under the terms that the member has seen.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
 import msgspec
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.billing import program
 from veilgrid.billing.rates import RateTable
 from veilgrid.billing.terms import BillingTerms
@@ -277,15 +278,17 @@ def compute_outputs(
     terms: BillingTerms,
     inputs: Mapping[str, Shares],
     rejected: Mapping[str, str],
+    check_group: Callable[[set[str]], None],
     powers_kw: Mapping[str, float] | None = None,
 ) -> MpcCoroutine[tuple[program.SharedTotals, list[Shares], list[str]]]:
     """Return the exact totals, the values of each member's entry, and why it is estimated.
 
-    Each connection is either in ``inputs`` or, with a reason, in ``rejected``.
+    Each connection is either in ``inputs`` or, with a reason, in ``rejected``. ``check_group``
+    raises if too few members have valid readings.
     """
     connections, size = terms.connections(), program.reading_count(terms)
     readings = {name: values[:size] for name, values in inputs.items()}
-    shared = yield from program.compute_shared_totals(mpc, terms, readings, powers_kw)
+    shared = yield from program.compute_shared_totals(mpc, terms, readings, powers_kw, check_group)
     rejected = {**rejected, **dict.fromkeys(shared.rejected, OUT_OF_RANGE)}
     valid_members = {c.member for c in connections if c.name not in rejected}
     scale = program.total_scale(terms)
@@ -317,16 +320,20 @@ def _compute(
     outputs = [*totals_clients(terms), substation]
     if unusable := [rejected[name] for name in outputs if name in rejected]:
         raise RunAborted(f"a submission of the operator is {unusable[0]}")
+
+    def check_group(members: set[str]) -> None:
+        if len(members) < (needed := min(GROUP_SIZE_MIN, len(terms.members))):
+            raise RunAborted(
+                f"{len(members)} members have submitted valid readings; {needed} are needed"
+            )
+
     shared, entries, reasons = yield from compute_outputs(
         mpc,
         terms,
         {name: inputs[client] for name, client in clients.items() if client in inputs},
         {name: rejected[client] for name, client in clients.items() if client in rejected},
+        check_group,
     )
-    if (valid_count := reasons.count("")) < (needed := min(GROUP_SIZE_MIN, len(terms.members))):
-        raise RunAborted(
-            f"{valid_count} members have submitted valid readings; {needed} are needed"
-        )
     values = [entry.data for entry in entries]
     # Only the sum is computed. The operator chooses the substation's series, so a sum of
     # magnitudes would let it read the members' net demand in an interval of its choice.
@@ -334,7 +341,9 @@ def _compute(
     has_meter = 1 - (yield from mpc.is_zero(inputs[substation][-1]))
     difference = yield from mpc.multiply(difference, has_meter)
     values.append(concatenate([difference, has_meter]).data)
-    opened = yield from mpc.open_words(add_pads(mpc, mailbox, outputs, values, PAD_LABEL))
+    opened = yield from mpc.open_words(
+        add_pads(mpc, mailbox, outputs, values, PAD_LABEL), disclosures.BILL_TOTALS
+    )
     parts = np.split(opened, np.cumsum([len(part) for part in values])[:-1])
     return [
         PaddedOutput(

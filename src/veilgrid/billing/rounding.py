@@ -9,6 +9,7 @@ from typing import Final
 
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.billing.program import total_scale
 from veilgrid.billing.rates import MemberRates, RateTable, price_units
 from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms
@@ -78,7 +79,7 @@ def _rescale(mpc: Engine, x: Shares, unit: int) -> MpcCoroutine[Shares]:
     offset = (x * 2).bound // 2
     bits = yield from mpc.random_bits(_FIELD_BITS * count)
     mask = (bits.with_bound(0) * ([*powers[:-1], powers[-1] - PRIME] * count)).sum(_FIELD_BITS)
-    opened = yield from mpc.open_elements((x + offset + mask).data)
+    opened = yield from mpc.open_elements((x + offset + mask).data, disclosures.MASKED_AMOUNTS)
     masked = [value % PRIME for value in opened]
     wraps = bits[_FIELD_BITS - 1 :: _FIELD_BITS] * [int(c < powers[-1]) for c in masked]
     scaled_mask = (bits * ([*map(scaled, powers)] * count)).sum(_FIELD_BITS)

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, TypeVar
 
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.analytics.reputation.weights import Behaviour, Reputation, ReputationSettings
 from veilgrid.control.clearing import CURVE_LENGTH, OFFER_LENGTH
 from veilgrid.control.signal import SIGNAL_RESOLUTION, quorum
@@ -137,10 +138,12 @@ def classify(
     is_gross = yield from exceeds(allowed * GROSS_FACTOR**2)
     is_any_gross = (yield from mpc.is_negative(-is_gross.sum() - invalid_count)).repeat(len(counts))
     disagrees = is_beyond + (yield from mpc.multiply(is_any_gross, is_gross - is_beyond))
-    if (yield from mpc.open_negative(count_max - disagrees.sum()))[0]:
+    spare_count = count_max - disagrees.sum()
+    (is_too_many,) = yield from mpc.open_negative(spare_count, disclosure=disclosures.RELIABILITY)
+    if is_too_many:
         return None
     classes = Behaviour.NEAR_MEDIAN, Behaviour.LARGE_DEVIATION
-    opened = yield from mpc.open(disagrees)
+    opened = yield from mpc.open(disagrees, disclosures.RELIABILITY)
     return {name: classes[bit] for name, bit in zip(evidence, opened, strict=True)}
 
 

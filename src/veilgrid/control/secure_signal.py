@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.control.clearing import CURVE_LENGTH, OFFER_LENGTH, exchange_bound
 from veilgrid.control.flexibility.terms import exhausted_side
 from veilgrid.control.secure_sums import INPUT_BOUND, INPUT_SCALE, find_violations
@@ -167,6 +168,7 @@ def compute_signal(
         del vectors[name]
     substation = vectors.pop(SUBSTATION, None)
     fresh = [name for name in vectors if name in agreed]
+    mpc.narrow_group(fresh)
     if len(independent(fresh)) < query.needed:
         return SignalResult(None, len(independent(fresh)), fresh, rejected, None, replaced)
     weights = next_weights(weights, fresh, query.period_s)
@@ -211,7 +213,8 @@ def _open_shortfall(
     factor = round(2**_SHORTFALL_BITS / (_SCALE * query.shortfall_step))
     steps = yield from mpc.truncate(excess * factor + (2**_SHORTFALL_BITS - 1), _SHORTFALL_BITS)
     zero = mpc.constant([0])
-    (count,) = yield from mpc.open(steps + (yield from mpc.select_if_negative(steps, zero - steps)))
+    positive_part = steps + (yield from mpc.select_if_negative(steps, zero - steps))
+    (count,) = yield from mpc.open(positive_part, disclosures.SHORTFALL)
     return count
 
 
@@ -293,7 +296,9 @@ def _open_position(mpc: Engine, curve: Shares, query: SignalQuery) -> MpcCorouti
         if abs(bound) > curve.bound:
             return np.array([bound > 0.0])
         value = curve[knot] * (SIGNAL_RESOLUTION - offset) + curve[knot + 1] * offset
-        is_exceeded = yield from mpc.open_negative(SIGNAL_RESOLUTION * round(bound) - value)
+        is_exceeded = yield from mpc.open_negative(
+            SIGNAL_RESOLUTION * round(bound) - value, disclosure=disclosures.SIGNAL
+        )
         return ~np.array(is_exceeded, bool)
 
     (last,) = yield from bisect_path(fits, CURVE_LENGTH, 1, SIGNAL_RESOLUTION)

@@ -19,6 +19,7 @@ from typing import Any, Final, Literal
 
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.control.sums import MIN_GROUP_SIZE, PATH_RESOLUTION, Contributions, bisect_path
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats, Integers
@@ -109,7 +110,9 @@ def build_program(query: SumQuery, mailbox: Mailbox) -> Program:
             return result | {"values": None}
         inputs = list(vectors.values())
         if query.weights is None:
-            values = yield from mpc.open_elements(sum(inputs[1:], inputs[0]).data)
+            values = yield from mpc.open_elements(
+                sum(inputs[1:], inputs[0]).data, disclosures.DAY_SUMS
+            )
         else:
             weights = query.weights[:, [names.index(name) for name in vectors]]
             if query.bounds is None:
@@ -141,7 +144,9 @@ def accept_inputs(
     slacks = concatenate(range_slacks(values, bounds[name]) for name, values in vectors.items())
     counts = {name: 2 * len(values) for name, values in vectors.items()}
     rejected = yield from find_violations(mpc, slacks, counts, max(bounds.values()))
-    return {name: shares for name, shares in vectors.items() if name not in rejected}, rejected
+    accepted = {name: shares for name, shares in vectors.items() if name not in rejected}
+    mpc.narrow_group(accepted)
+    return accepted, rejected
 
 
 def range_slacks(values: Shares, bound: int) -> Shares:
@@ -157,7 +162,7 @@ def find_violations(
     ``counts`` gives the number of slacks of each client, in their order. Only the outcome of each
     comparison is opened, which is known in advance for an honest client.
     """
-    is_within = yield from not_negative(mpc, slacks, 2 * bound_max)
+    is_within = yield from not_negative(mpc, slacks, 2 * bound_max, disclosures.INPUT_CHECKS)
     is_valid = np.logical_and.reduceat(is_within, np.cumsum([0, *counts.values()])[:-1])
     return list(compress(counts, ~is_valid))
 
@@ -186,7 +191,7 @@ def open_sums_of_squares(
     """Open the sum of squares of each weighted sum over each block of samples."""
     sums = _weighted_sums(mpc, inputs, weights)
     squares = yield from mpc.inner_product(sums, sums, sample_count)
-    return list((yield from mpc.open_elements(squares.data)))
+    return list((yield from mpc.open_elements(squares.data, disclosures.ERROR_SPREAD)))
 
 
 def _weighted_sums(mpc: Engine, inputs: list[Shares], weights: Integers) -> Shares:
@@ -210,7 +215,9 @@ def open_furthest_position(
         exceeded = yield from mpc.is_negative(
             (PATH_RESOLUTION * bounds[:, intervals].T).ravel().tolist() - value
         )
-        is_within = yield from mpc.open_negative(exceeded.sum(row_count) - 1)
+        is_within = yield from mpc.open_negative(
+            exceeded.sum(row_count) - 1, disclosure=disclosures.ENVELOPES
+        )
         return np.array(is_within, bool)
 
     positions = yield from bisect_path(fits, knot_count, interval_count)

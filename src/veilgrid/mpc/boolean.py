@@ -22,6 +22,7 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
+from veilgrid.disclosures import Disclosure
 from veilgrid.errors import Finding, InputError, invariant
 from veilgrid.mpc.field import binary
 from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, UInt64Array, encode, encode_words
@@ -349,11 +350,14 @@ def signs(engine: Arithmetic, x: Shares, dropped_bits: int) -> MpcCoroutine[Sign
     return SignBits(top, np.zeros(len(x), bool))
 
 
-def open_signs(engine: Arithmetic, vectors: Sequence[SignBits]) -> MpcCoroutine[list[list[int]]]:
+def open_signs(
+    engine: Arithmetic, vectors: Sequence[SignBits], disclosure: Disclosure | None = None
+) -> MpcCoroutine[list[list[int]]]:
     """Reveal several vectors of signs directly in GF(8), after one multiplication check."""
     shares = np.concatenate([vector.shares for vector in vectors])
     if len(shares):
         yield from engine.verify_and_agree()
+        engine.authorise(disclosure)
         shares = yield from engine.reveal_gf8(shares)
     data = np.ascontiguousarray(shares[:, 0], "<u8").view(np.uint8)
     bits, offset, results = np.unpackbits(data, bitorder="little"), 0, []
@@ -364,7 +368,9 @@ def open_signs(engine: Arithmetic, vectors: Sequence[SignBits]) -> MpcCoroutine[
     return results
 
 
-def is_any_negative(engine: Arithmetic, vectors: Sequence[SignBits]) -> MpcCoroutine[bool]:
+def is_any_negative(
+    engine: Arithmetic, vectors: Sequence[SignBits], disclosure: Disclosure | None = None
+) -> MpcCoroutine[bool]:
     """Reveal whether any element is negative, but not which one [mpc 5.2].
 
     If one is, each of 64 sums over random subsets of the signs is one with probability 1/2. The
@@ -384,6 +390,7 @@ def is_any_negative(engine: Arithmetic, vectors: Sequence[SignBits]) -> MpcCorou
         sums ^= (sums << rotation) | (sums >> (np.uint64(64) - rotation))
     blinded = yield from engine.and_bits(sums, engine.source.gf8_random(64))
     yield from engine.verify_and_agree()
+    engine.authorise(disclosure)
     opened = yield from engine.reveal_gf8(np.bitwise_xor.reduce(blinded, keepdims=True))
     return bool(opened.any())
 

@@ -7,6 +7,7 @@ results are exact, so parameters that trade accuracy for speed are ignored.
 import hashlib
 from collections.abc import Iterable, Sequence
 
+from veilgrid.disclosures import Disclosure
 from veilgrid.errors import invariant
 from veilgrid.mpc.boolean import SignBits, magnitude_bits
 from veilgrid.mpc.field.fields import UInt64Array, decode, encode
@@ -100,7 +101,13 @@ class CleartextEngine:
         """Divide by ``2**shift`` and round down."""
         return (yield from self.truncate(x, shift))
 
-    def open_negative(self, x: Shares, dropped_bits: int = 0) -> MpcCoroutine[list[int]]:  # noqa: ARG002
+    def open_negative(
+        self,
+        x: Shares,
+        dropped_bits: int = 0,  # noqa: ARG002
+        *,
+        disclosure: Disclosure | None = None,  # noqa: ARG002
+    ) -> MpcCoroutine[list[int]]:
         """Return which elements are below zero."""
         yield from ()
         magnitude_bits(x)
@@ -112,12 +119,20 @@ class CleartextEngine:
 
     signs_unbounded = signs
 
-    def open_signs(self, *vectors: SignBits) -> MpcCoroutine[list[list[int]]]:
+    def open_signs(
+        self,
+        *vectors: SignBits,
+        disclosure: Disclosure | None = None,  # noqa: ARG002
+    ) -> MpcCoroutine[list[list[int]]]:
         """Return which elements are below zero, for several vectors."""
         yield from ()
         return [vector.public_flags.astype(int).tolist() for vector in vectors]
 
-    def is_any_negative(self, *parts: tuple[Shares, int]) -> MpcCoroutine[bool]:
+    def is_any_negative(
+        self,
+        *parts: tuple[Shares, int],
+        disclosure: Disclosure | None = None,  # noqa: ARG002
+    ) -> MpcCoroutine[bool]:
         """Return whether any element of some vectors is below zero."""
         yield from ()
         return any(value < 0 for x, _ in parts for value in decode(x.data))
@@ -170,7 +185,14 @@ class CleartextEngine:
 
     verify_and_agree = check
 
-    def open(self, x: Shares) -> MpcCoroutine[list[int]]:
+    def narrow_group(self, counted: Iterable[str]) -> None:
+        """Do nothing: no guard checks what a cleartext computation opens."""
+
+    def open(
+        self,
+        x: Shares,
+        disclosure: Disclosure | None = None,  # noqa: ARG002
+    ) -> MpcCoroutine[list[int]]:
         """Return the numbers."""
         yield from ()
         return decode(x.data)

@@ -7,6 +7,9 @@ Multiplications and AND gates are optimistic: they stay *pending* until one batc
 them, which happens before any result is opened. Long vectors are opened through *kings*, as in
 Damgard and Nielsen's protocol: each party reconstructs one slice and broadcasts it. Comparisons may
 ignore the lowest ``dropped_bits``, which saves gates but makes them inexact near zero.
+
+Every method that opens an output takes its ``disclosure``, a row of :mod:`veilgrid.disclosures`.
+Only an engine with a guard needs it.
 """
 
 import hashlib
@@ -16,6 +19,7 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
+from veilgrid.disclosures import Disclosure
 from veilgrid.errors import invariant
 from veilgrid.mpc import boolean, comparison_masks, preprocessing
 from veilgrid.mpc.field import binary
@@ -27,6 +31,7 @@ from veilgrid.mpc.field.lagrange import (
     key_sets,
     reconstruction_weights,
 )
+from veilgrid.mpc.guard import Guard
 from veilgrid.mpc.interface import CheckFailed, ShareSource, canonical, read_elements
 from veilgrid.mpc.multiplication_check import ProductClaim, verify_all
 from veilgrid.mpc.rounds import EMPTY, MpcCoroutine, Round, dissenting_parties, run_concurrently
@@ -68,9 +73,14 @@ class Engine:
         degree of the sharing.
     digest
         Returns the digest of all broadcasts so far, which is compared before any result is opened.
+    guard
+        Decides which outputs may be opened. Without one, all may.
     """
 
-    def __init__(self, source: ShareSource, digest: Callable[[], bytes]) -> None:
+    def __init__(
+        self, source: ShareSource, digest: Callable[[], bytes], guard: Guard | None = None
+    ) -> None:
+        self.guard = guard
         self.source, self.me, self.n = source, source.me, source.n
         self.degree = source.degree
         self.digest = digest
@@ -363,9 +373,12 @@ class Engine:
         """Divide by ``2**shift`` in one round, with an error of a few units."""
         return (yield from boolean.truncate_approximately(self, x, shift))
 
-    def open_negative(self, x: Shares, dropped_bits: int = 0) -> MpcCoroutine[list[int]]:
+    def open_negative(
+        self, x: Shares, dropped_bits: int = 0, *, disclosure: Disclosure | None = None
+    ) -> MpcCoroutine[list[int]]:
         """Reveal which elements are negative; ``dropped_bits`` make this inexact near zero."""
-        return (yield from self.open_signs((yield from self.signs(x, dropped_bits))))[0]
+        signs = yield from self.signs(x, dropped_bits)
+        return (yield from self.open_signs(signs, disclosure=disclosure))[0]
 
     def signs(self, x: Shares, dropped_bits: int = 0) -> MpcCoroutine[boolean.SignBits]:
         """Compute shared signs, to be opened together with others by :meth:`open_signs`."""
@@ -383,17 +396,21 @@ class Engine:
             return boolean.SignBits(bits, np.zeros(len(x), bool))
         return (yield from boolean.signs_unbounded(self, x, x.bound, dropped_bits))
 
-    def open_signs(self, *vectors: boolean.SignBits) -> MpcCoroutine[list[list[int]]]:
+    def open_signs(
+        self, *vectors: boolean.SignBits, disclosure: Disclosure | None = None
+    ) -> MpcCoroutine[list[list[int]]]:
         """Reveal which elements are negative, for several vectors after one check."""
-        return (yield from boolean.open_signs(self, vectors))
+        return (yield from boolean.open_signs(self, vectors, disclosure))
 
-    def is_any_negative(self, *parts: tuple[Shares, int]) -> MpcCoroutine[bool]:
+    def is_any_negative(
+        self, *parts: tuple[Shares, int], disclosure: Disclosure | None = None
+    ) -> MpcCoroutine[bool]:
         """Reveal whether any element is negative; a part is a vector and its ``dropped_bits``."""
         used = [(x, dropped_bits) for x, dropped_bits in parts if len(x)]
         bits = yield from run_concurrently(*(boolean.negative_bits(self, *part) for part in used))
         no_flags = [np.zeros(len(x), bool) for x, _ in used]
         vectors = [boolean.SignBits.public([]), *map(boolean.SignBits, bits, no_flags)]
-        return (yield from boolean.is_any_negative(self, vectors))
+        return (yield from boolean.is_any_negative(self, vectors, disclosure))
 
     def decompose(self, x: Shares, bits: int) -> MpcCoroutine[list[Shares]]:
         """Return the low bits of non-negative elements, lowest first."""
@@ -416,6 +433,16 @@ class Engine:
         yield from check_same_public(public, self.degree)
 
     # -- opening --------------------------------------------------------------------------------
+
+    def authorise(self, disclosure: Disclosure | None) -> None:
+        """Raise unless the guard, if there is one, allows an output of this row now."""
+        if self.guard is not None:
+            self.guard.authorise(disclosure)
+
+    def narrow_group(self, counted: Iterable[str]) -> None:
+        """Tell the guard, if there is one, that only the inputs of these clients count."""
+        if self.guard is not None:
+            self.guard.narrow(counted)
 
     def reveal(self, data: UInt64Array) -> MpcCoroutine[UInt64Array]:
         """Open prime-field shares that are masked by a secret uniform number [mpc 4.4].
@@ -516,21 +543,26 @@ class Engine:
         if was_agreed and 2 * self.degree < self.n:
             self._agreed_digest = self.digest()
 
-    def open(self, x: Shares) -> MpcCoroutine[list[int]]:
+    def open(self, x: Shares, disclosure: Disclosure | None = None) -> MpcCoroutine[list[int]]:
         """Open to all parties, after everything it depends on has been verified."""
-        values = yield from self.open_elements(x.data)
+        values = yield from self.open_elements(x.data, disclosure)
         if values and max(max(values), -min(values)) > x.bound:
             # All multiplications were verified, so a share of the result must be wrong.
             raise CheckFailed("an opened result exceeds its bound")
         return values
 
-    def open_elements(self, data: UInt64Array) -> MpcCoroutine[list[int]]:
+    def open_elements(
+        self, data: UInt64Array, disclosure: Disclosure | None = None
+    ) -> MpcCoroutine[list[int]]:
         """Reveal field elements as signed integers of any size, after all verification."""
-        return decode((yield from self.open_words(data)))
+        return decode((yield from self.open_words(data, disclosure)))
 
-    def open_words(self, data: UInt64Array) -> MpcCoroutine[UInt64Array]:
+    def open_words(
+        self, data: UInt64Array, disclosure: Disclosure | None = None
+    ) -> MpcCoroutine[UInt64Array]:
         """Open field elements and return each as two 64-bit words."""
         yield from self.verify_and_agree()
+        self.authorise(disclosure)
         was_agreed = self._is_agreed
         incoming = yield Round(canonical(PRIME_FIELD, data), label="output")
         shares = read_elements(PRIME_FIELD, [message.shared for message in incoming])

@@ -12,6 +12,7 @@ from typing import Final
 
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.analytics.capacity.program import (
     SECRET_CAPACITY_BITS,
     Bins,
@@ -124,15 +125,16 @@ class FlexibilityQuery:
                 )
                 worst = batch.number(f"worst {index} {sign}").sum() + resolution
                 results.append(worst * unit - capacity - 1)
-        return (yield from self._open_rounded(mpc, concatenate(results), SECRET_CAPACITY_BITS))
+        counts = yield from mpc.truncate(concatenate(results), SECRET_CAPACITY_BITS + _STEP_BITS)
+        return self._to_kw((yield from mpc.open(counts, disclosures.FIRM_FLEXIBILITY)))
 
     def delivery(self, mpc: Mpc, batch: BulkBatch) -> MpcCoroutine[list[float]]:
         """Reveal the community's mean net import and its mean shifted power, in kW."""
         sums = concatenate([batch.number(name).sum() for name in ("exchange", "shifted")])
-        return (yield from self._open_rounded(mpc, sums + 2 ** (_STEP_BITS - 1), 0))
+        counts = yield from mpc.truncate(sums + 2 ** (_STEP_BITS - 1), _STEP_BITS)
+        return self._to_kw((yield from mpc.open(counts, disclosures.DELIVERY)))
 
-    def _open_rounded(self, mpc: Mpc, steps: Shares, bits: int) -> MpcCoroutine[list[float]]:
-        counts = yield from mpc.open((yield from mpc.truncate(steps, bits + _STEP_BITS)))
+    def _to_kw(self, counts: Sequence[int]) -> list[float]:
         return [count * self.settings.resolution_kw for count in counts]
 
     def firm_in_the_clear(

@@ -1,5 +1,6 @@
 """One machine for a whole process, made of services that wake by deadlines and by the log."""
 
+import logging
 import math
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
@@ -7,6 +8,7 @@ from typing import Any, Final
 
 from veilgrid.deploy.log.port import Log
 from veilgrid.deploy.service.directory import Directory
+from veilgrid.deploy.service.recipients import forbidden_parts
 from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.deploy.settings import Settings
 from veilgrid.deploy.state import StateStore
@@ -25,6 +27,8 @@ from veilgrid.machine import (
 )
 from veilgrid.secret import Randomness
 from veilgrid.signature import Signer
+
+_log = logging.getLogger(__name__)
 
 WAKE: Final = "wake"
 """The timer of the next deadline. A driver may fire it at any time."""
@@ -208,7 +212,14 @@ class ProcessMachine:
             self._failed.add(name)
             self._due_s[name] = self.context.clock() + _RETRY_S
             return []
-        return [_named(name, effect) for effect in effects]
+        return [_named(name, effect) for effect in effects if self._is_allowed(effect)]
+
+    def _is_allowed(self, effect: Effect) -> bool:
+        """Refuse a message with a result that its addressee may not learn [security 2.5]."""
+        if isinstance(effect, Send) and (parts := forbidden_parts(effect, self.context.directory)):
+            _log.error("a message is withheld: %s may not learn %s", effect.to, ", ".join(parts))
+            return False
+        return True
 
     def _set_timer(self) -> list[Effect]:
         now_s = self.context.clock()

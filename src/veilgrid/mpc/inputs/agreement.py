@@ -30,8 +30,18 @@ def agree_on_submissions(
 ) -> MpcCoroutine[dict[str, bytes]]:
     """Return the digests of the submissions that a quorum holds and every party can read.
 
-    The reason for excluding any other client is added to ``flags``.
+    The reason for excluding any other client is added to ``flags``. A computation's first agreement
+    fixes the group by which its guard judges the outputs.
     """
+    agreed = yield from _agree(mpc, mailbox, names, flags)
+    if mpc.guard is not None:
+        mpc.guard.admit(agreed)
+    return agreed
+
+
+def _agree(
+    mpc: Engine, mailbox: Mailbox, names: Sequence[str], flags: dict[str, str]
+) -> MpcCoroutine[dict[str, bytes]]:
     rosters = yield Round(_roster(mailbox, names), label="roster")
     if _is_unanimous(rosters):
         digests = _roster_tables(rosters)[0][:, :4]

@@ -30,6 +30,7 @@ from typing import Final, Protocol
 import numpy as np
 import numpy.typing as npt
 
+from veilgrid import disclosures
 from veilgrid.errors import RunAborted, invariant
 from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.engine import Engine
@@ -558,7 +559,7 @@ def _reveal_blinded(mpc: Engine, errors: UInt64Array) -> MpcCoroutine[list[int]]
     """Open numbers multiplied by secret uniform ones, which reveals only whether they are zero."""
     factors = mpc.uniform(errors.shape[0])
     blinded = yield from mpc.product(PRIME_FIELD, errors, factors, 1)
-    return (yield from mpc.open_elements(blinded))
+    return (yield from mpc.open_elements(blinded, disclosures.INPUT_CHECKS))
 
 
 class _Factors:

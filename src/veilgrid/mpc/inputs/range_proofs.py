@@ -13,6 +13,8 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from veilgrid import disclosures
+from veilgrid.disclosures import Disclosure
 from veilgrid.errors import invariant
 from veilgrid.mpc.boolean import (
     bits_to_numbers,
@@ -113,7 +115,7 @@ def out_of_range(mpc: Engine, parts: Mapping[str, BoundedVector]) -> MpcCoroutin
         for dropped_bits, batch in groupby(subsets, lambda sums: sums.dropped_bits)
     ]
     signs = yield from signs_of_parts(mpc, batches)
-    if not (yield from is_any_negative(mpc, signs)):
+    if not (yield from is_any_negative(mpc, signs, disclosures.INPUT_CHECKS)):
         return []
     sign_shares = np.concatenate([vector.shares for vector in signs])
     dabits = yield from generate_dabits(mpc, 1, 64 * len(sign_shares))
@@ -124,7 +126,7 @@ def out_of_range(mpc: Engine, parts: Mapping[str, BoundedVector]) -> MpcCoroutin
         [np.arange(64 * len(vector.shares)) < len(vector.public_flags) for vector in signs]
     )
     opened = yield from mpc.open_elements(
-        row_sums(negative.data[is_used].reshape(-1, SUBSET_COUNT, 2))
+        row_sums(negative.data[is_used].reshape(-1, SUBSET_COUNT, 2)), disclosures.INPUT_CHECKS
     )
     is_publicly_negative = (
         np.concatenate([vector.public_flags for vector in signs])
@@ -177,11 +179,13 @@ def _slacks(mpc: Engine, groups: Sequence[_SubsetSums], dropped_bits: int) -> Sh
     return mpc.wrap(slacks, 2 * max(group.bound for group in groups))
 
 
-def not_negative(mpc: Engine, values: Shares, honest_max: int) -> MpcCoroutine[list[bool]]:
+def not_negative(
+    mpc: Engine, values: Shares, honest_max: int, disclosure: Disclosure | None = None
+) -> MpcCoroutine[list[bool]]:
     """Reveal which elements are non-negative, correctly for arbitrary field elements.
 
     Honest elements stay below ``honest_max`` in magnitude. An element above about ``2**125`` counts
     as negative.
     """
     signs = yield from mpc.signs_unbounded(values.with_bound(honest_max))
-    return [not bit for bit in (yield from mpc.open_signs(signs))[0]]
+    return [not bit for bit in (yield from mpc.open_signs(signs, disclosure=disclosure))[0]]

@@ -28,6 +28,7 @@ from veilgrid.machine import (
 )
 from veilgrid.mpc.engine import Engine
 from veilgrid.mpc.field.fields import bytes_of, words_of
+from veilgrid.mpc.guard import Guard
 from veilgrid.mpc.inputs.client import Mailbox
 from veilgrid.mpc.interface import CheckFailed
 from veilgrid.mpc.messages import (
@@ -89,6 +90,8 @@ class Party:
         ``program`` has to compare its public parameters itself.
     preprocessing
         Preprocessed comparisons that the last session with these keys left unused.
+    guard
+        Restricts what ``program`` may open. Every computation of a community has one.
     """
 
     def __init__(
@@ -109,6 +112,7 @@ class Party:
         retry_count: int = 3,
         previous_keys: Keyring | None = None,
         preprocessing: PreprocessingStore = NO_PREPROCESSING,
+        guard: Guard | None = None,
     ) -> None:
         check_degree(len(parties), degree)
         self.me, self.parties, self.n, self.degree = me, parties, len(parties), degree
@@ -119,6 +123,7 @@ class Party:
         self._mailbox, self._input_timeout_ns = mailbox, input_timeout_ns
         self.timeout_ns, self._retry_count = timeout_ns, retry_count
         self._previous_keys, self._preprocessing = previous_keys, preprocessing
+        self._guard = guard
         self.state = PartyState(
             transcript_hash=hashlib.sha256(b"veilgrid mpc transcript" + session).digest()
         )
@@ -187,7 +192,8 @@ class Party:
             keyring = self._previous_keys.for_session(self.session)
         # The engine must not keep the state alive: a cycle would delay freeing large arrays.
         state = weakref.proxy(self.state)
-        state.keyring, state.engine = keyring, Engine(keyring, lambda: state.transcript_hash)
+        state.keyring = keyring
+        state.engine = Engine(keyring, lambda: state.transcript_hash, self._guard)
         state.engine.preprocessing = self._preprocessing
         return (yield from self.program(state.engine))
 

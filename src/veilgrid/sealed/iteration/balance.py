@@ -5,6 +5,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.coordination.anderson import BALANCE_FACTOR, ResidualBalancing
 from veilgrid.coordination.public.public_parameters import COEFFICIENT_BITS, POWER_BITS
 from veilgrid.mpc import Engine, MpcCoroutine, Shares, concatenate
@@ -91,7 +92,7 @@ def find_unbalanced_intervals(
             + price_squares * _LOW_RATIO_INVERSE_SQUARED,
         ]
     )
-    is_balanced = yield from not_negative(mpc, slack, COMPARED_BOUND)
+    is_balanced = yield from not_negative(mpc, slack, COMPARED_BOUND, disclosures.PLAN_PROGRESS)
     return {
         "stiffer": [t for t in range(interval_count) if not is_balanced[t]],
         "softer": [t for t in range(interval_count) if not is_balanced[interval_count + t]],

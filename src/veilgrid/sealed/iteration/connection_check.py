@@ -9,6 +9,7 @@ from typing import Final
 
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.coordination.public.public_parameters import (
     POWER_BITS,
     POWER_MAX,
@@ -60,5 +61,7 @@ def _find_beyond(
         owners += [bus] * (len(imports) + len(exports))
     if not owners:
         return []
-    is_within = yield from not_negative(mpc, mpc.wrap(np.concatenate(slacks), 1), 4 * POWER_MAX)
+    is_within = yield from not_negative(
+        mpc, mpc.wrap(np.concatenate(slacks), 1), 4 * POWER_MAX, disclosures.INPUT_CHECKS
+    )
     return sorted({bus for bus, is_valid in zip(owners, is_within, strict=True) if not is_valid})

@@ -10,6 +10,7 @@ from typing import Final
 
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.coordination.public.public_parameters import (
     STATE_MAX,
     PublicParameters,
@@ -83,7 +84,9 @@ class InitialStates:
         if not buses:
             return []
         all_slacks = self._mpc.wrap(np.concatenate(slacks), 1)
-        is_within = yield from not_negative(self._mpc, all_slacks, 2 * STATE_MAX)
+        is_within = yield from not_negative(
+            self._mpc, all_slacks, 2 * STATE_MAX, disclosures.PROOF_CHECKS
+        )
         site_verdicts = [
             bool(site_bits.all()) for site_bits in np.array(is_within).reshape(len(buses), -1)
         ]

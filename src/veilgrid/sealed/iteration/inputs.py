@@ -20,6 +20,7 @@ import numpy as np
 
 from veilgrid.coordination.public.public_parameters import POWER_MAX, PublicParameters
 from veilgrid.coordination.public.sparsity import PRICE_MAX, ProblemShape
+from veilgrid.disclosures import Disclosure
 from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Shares
 from veilgrid.mpc.field.fields import PRIME_FIELD, UInt64Array, bytes_of, words_of
 from veilgrid.mpc.inputs.agreement import agree_on_submissions
@@ -218,7 +219,11 @@ class OneTimePads:
         return [bus for bus in buses if bus not in self.absent]
 
     def open(
-        self, mpc: Engine, public: UInt64Array, private: Mapping[int, UInt64Array]
+        self,
+        mpc: Engine,
+        public: UInt64Array,
+        private: Mapping[int, UInt64Array],
+        disclosure: Disclosure,
     ) -> MpcCoroutine[tuple[UInt64Array, dict[int, bytes]]]:
         """Reveal public values and, in the same round, each site's masked private output.
 
@@ -234,7 +239,7 @@ class OneTimePads:
         clients = [client_of(bus, BID_LABEL) for bus in buses]
         parts = [private[bus] for bus in buses]
         masked = add_pads(mpc, self.bids, clients, parts, self.session)
-        opened = yield from mpc.open_words(np.concatenate([public, masked]))
+        opened = yield from mpc.open_words(np.concatenate([public, masked]), disclosure)
         ends = np.cumsum([len(public), *map(len, parts)]).tolist()
         outputs = {
             bus: bytes(bytes_of(PRIME_FIELD.flat(opened[start:end])))

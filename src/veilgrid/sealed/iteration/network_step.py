@@ -19,12 +19,14 @@ from typing import Final
 
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.coordination.public.public_parameters import (
     COEFFICIENT_BITS,
     POWER_BITS,
     VIOLATION_TOLERANCE,
     PublicParameters,
 )
+from veilgrid.disclosures import Disclosure
 from veilgrid.mpc import Engine, Mpc, MpcCoroutine, Shares, concatenate
 from veilgrid.mpc.boolean import SignBits
 from veilgrid.mpc.field.fields import PRIME_FIELD, UInt64Array
@@ -202,7 +204,9 @@ def _find_violations(
         _signs(mpc, working, COMPARED_BOUND, DROPPED_BITS),
         _signs(mpc, others, OUTSIDE_SLACK_BOUND, OUTSIDE_DROPPED_BITS),
     )
-    out_of_range, violated, exceeding = yield from mpc.open_signs(*signs)
+    out_of_range, violated, exceeding = yield from mpc.open_signs(
+        *signs, disclosure=disclosures.BINDING_LIMITS
+    )
     violations = working.violations(violated) + others.violations(exceeding)
     return (yield from _refine_screened(mpc, slacks, approximate, violations)), not any(
         out_of_range
@@ -223,7 +227,9 @@ def _refine_screened(
     if not screened:
         return violations
     sides = slacks.polygon_checks(result, sorted(screened))
-    bits = yield from reveal_negative(mpc, sides.values, DROPPED_BITS)
+    bits = yield from reveal_negative(
+        mpc, sides.values, DROPPED_BITS, disclosure=disclosures.BINDING_LIMITS
+    )
     return [violation for violation in violations if violation[0] != "screen"] + sides.violations(
         bits
     )
@@ -278,7 +284,7 @@ def _most_violated(
         value = (first + selected[:half]).with_bound(COMPARED_BOUND)
         row_id = (row_id[0::2] + selected[half:]).with_bound(row_id.bound)
         size //= 2
-    opened = yield from mpc.open(row_id)
+    opened = yield from mpc.open(row_id, disclosures.BINDING_LIMITS)
     return uncontested + list(zip(groups, opened, strict=True))
 
 
@@ -296,14 +302,15 @@ def reveal_violation_amounts(
     """
     slacks, result = _demand_slacks(mpc, params, demand_p, demand_q, 0.0)
     values = slacks.slacks(result, rows)
-    chosen = np.flatnonzero((yield from reveal_negative(mpc, [values])))
+    is_negative = yield from reveal_negative(mpc, [values], disclosure=disclosures.VIOLATED_LIMITS)
+    chosen = np.flatnonzero(is_negative)
     if not len(chosen):
         return []
     dropped = POWER_BITS + COEFFICIENT_BITS - VIOLATION_BITS
     amounts = PRIME_FIELD.subtract(PRIME_FIELD.zeros(len(chosen)), values[chosen])
     untruncated = mpc.wrap(amounts, COMPARED_BOUND // 2) + (2**dropped - 1)
     quantised = yield from mpc.truncate(untruncated.with_bound(COMPARED_BOUND), dropped)
-    opened = yield from mpc.open(quantised)
+    opened = yield from mpc.open(quantised, disclosures.VIOLATED_LIMITS)
     return [
         [*rows[index], amount / 2.0**VIOLATION_BITS]
         for index, amount in zip(chosen, opened, strict=True)
@@ -311,13 +318,13 @@ def reveal_violation_amounts(
 
 
 def reveal_negative(
-    mpc: Mpc, values: list[UInt64Array], dropped: int = 0
+    mpc: Mpc, values: list[UInt64Array], dropped: int = 0, *, disclosure: Disclosure
 ) -> MpcCoroutine[list[int]]:
     """Reveal which shared numbers are negative, ignoring the ``dropped`` low bits."""
     if not values:
         return []
     shares = mpc.wrap(np.concatenate(values), COMPARED_BOUND)
-    return (yield from mpc.open_negative(shares, dropped))
+    return (yield from mpc.open_negative(shares, dropped, disclosure=disclosure))
 
 
 def reveal_violated_rows(
@@ -333,7 +340,9 @@ def reveal_violated_rows(
         return []
     slacks, result = _demand_slacks(mpc, params, demand_p, demand_q, tolerance)
     checks = slacks.outside_working_set_checks(result, list(range(params.interval_count)), scope)
-    violated = yield from reveal_negative(mpc, checks.values, DROPPED_BITS)
+    violated = yield from reveal_negative(
+        mpc, checks.values, DROPPED_BITS, disclosure=disclosures.BINDING_LIMITS
+    )
     violations = yield from _refine_screened(mpc, slacks, result, checks.violations(violated))
     return [(row_id, interval) for _, interval, row_id, _ in violations]
 
@@ -348,7 +357,9 @@ def reveal_violated_among(
 ) -> MpcCoroutine[list[tuple[int, int]]]:
     """Reveal the same as :func:`reveal_violated_rows` for the given rows (row, interval) only."""
     slacks, result = _demand_slacks(mpc, params, demand_p, demand_q, tolerance)
-    violated = yield from reveal_negative(mpc, [slacks.slacks(result, rows)], DROPPED_BITS)
+    violated = yield from reveal_negative(
+        mpc, [slacks.slacks(result, rows)], DROPPED_BITS, disclosure=disclosures.BINDING_LIMITS
+    )
     return list(compress(rows, violated))
 
 

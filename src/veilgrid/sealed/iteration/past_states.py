@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.coordination.public.public_parameters import (
     COEFFICIENT_BITS,
     POWER_BITS,
@@ -152,7 +153,8 @@ def reveal_squared_residual(
     square = yield from _inner_products(
         mpc, fixed_point_penalties(public_parameters, submissions.buses), [residual]
     )
-    return {"square": (yield from mpc.open(square))[0] / 2.0**PRODUCT_BITS}
+    opened = yield from mpc.open(square, disclosures.PLAN_PROGRESS)
+    return {"square": opened[0] / 2.0**PRODUCT_BITS}
 
 
 def reveal_mixing_products(
@@ -182,7 +184,7 @@ def reveal_mixing_products(
     shared = yield from run_concurrently(
         *(_inner_products(mpc, penalties, row) for row in operands if row)
     )
-    values = iter((yield from mpc.open(concatenate(shared))))
+    values = iter((yield from mpc.open(concatenate(shared), disclosures.PLAN_PROGRESS)))
     rows = [[next(values) / 2.0**PRODUCT_BITS for _ in row] for row in operands]
     return {"products": rows[:new_count], "hop_products": rows[new_count:]}
 

@@ -19,6 +19,7 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.coordination.public.public_parameters import (
     COEFFICIENT_BITS,
@@ -271,7 +272,7 @@ def state_program(
                 *(interval_count + interval for interval in final.congested_intervals),
             ],
         ]
-    opened, outputs = yield from pads.open(mpc, duals, _by_bus(buses, prices))
+    opened, outputs = yield from pads.open(mpc, duals, _by_bus(buses, prices), disclosures.PRICES)
     return {
         "binding": msgspec.to_builtins(final),
         "passes": step.passes,
@@ -416,10 +417,11 @@ def _direction_correction(
     mpc: Engine, params: PublicParameters, total: Shares, guessed: UInt64Array
 ) -> MpcCoroutine[float]:
     """Reveal by how much the substation's cost exceeds that for the guessed flow directions."""
-    exports = yield from reveal_negative(mpc, [total.data])
+    exports = yield from reveal_negative(mpc, [total.data], disclosure=disclosures.BINDING_LIMITS)
     exact = _exchange_cost(params, total, [AT_LOW if bit else AT_HIGH for bit in exports])
     difference = PRIME_FIELD.scale(encode([2**POWER_BITS]), PRIME_FIELD.subtract(exact, guessed))
-    return (yield from mpc.open_elements(difference))[0] / 2.0**PRODUCT_BITS
+    opened = yield from mpc.open_elements(difference, disclosures.PLAN_TOTALS)
+    return opened[0] / 2.0**PRODUCT_BITS
 
 
 def _cost_and_gap(
@@ -443,7 +445,7 @@ def _cost_and_gap(
         PRODUCT_BITS - AMOUNT_BITS
     )
     gap = (exchange_cost + rent) * 2**POWER_BITS - payments.with_bound(1)
-    opened = yield from mpc.open_elements(concatenate([cost, gap]).data)
+    opened = yield from mpc.open_elements(concatenate([cost, gap]).data, disclosures.PLAN_TOTALS)
     return opened[0] / 2.0**PRODUCT_BITS, opened[1] / 2.0**PRODUCT_BITS
 
 
@@ -477,7 +479,7 @@ def site_gap_program(mpc: Engine, mailbox: Mailbox) -> MpcCoroutine[dict[str, An
     if inputs.rejection_reasons:
         return inputs.failure_result
     total = _sum_shares(list(inputs.vectors.values())) or mpc.constant([0])
-    opened = yield from mpc.open_elements(total.data)
+    opened = yield from mpc.open_elements(total.data, disclosures.PLAN_TOTALS)
     return {"site_gap": opened[0] / 2.0**AMOUNT_BITS}
 
 
@@ -496,5 +498,7 @@ def ray_program(
     """
     buses = sorted(participating_buses)
     rays = _bus_prices(stored_step.recover(mpc), buses, is_ray=True)
-    _, outputs = yield from pads.open(mpc, PRIME_FIELD.zeros(0), _by_bus(buses, rays))
+    _, outputs = yield from pads.open(
+        mpc, PRIME_FIELD.zeros(0), _by_bus(buses, rays), disclosures.PRICES
+    )
     return {PRIVATE_OUTPUTS: outputs}

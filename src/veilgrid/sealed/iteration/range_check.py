@@ -12,6 +12,7 @@ from typing import Final
 
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.coordination.public.public_parameters import (
     COEFFICIENT_BITS,
     POWER_BITS,
@@ -72,6 +73,8 @@ def find_oversized_states(
     bounds = encode_words(np.concatenate([params.state_max[:, bus].ravel() for bus in buses]))
     values = np.concatenate([states[bus].data for bus in buses])
     slacks = np.concatenate([PRIME_FIELD.subtract(bounds, values), PRIME_FIELD.add(bounds, values)])
-    is_within = yield from not_negative(mpc, mpc.wrap(slacks, 1), 2 * STATE_MAX)
+    is_within = yield from not_negative(
+        mpc, mpc.wrap(slacks, 1), 2 * STATE_MAX, disclosures.PROOF_CHECKS
+    )
     site_verdicts = np.asarray(np.array(is_within).reshape(2, len(buses), -1).all(axis=(0, 2)))
     return [bus for bus, is_valid in zip(buses, site_verdicts, strict=True) if not is_valid]

@@ -61,6 +61,7 @@ from veilgrid.sealed.party.abort import sign_abort
 from veilgrid.sealed.party.attempts import client_processes
 from veilgrid.sealed.party.tasks import (
     clients_of,
+    guard_of,
     program_of,
     public_values_digest,
     with_public_check,
@@ -261,6 +262,7 @@ class TaskRunner(ABC):
             preprocessing=NO_PREPROCESSING
             if self._previous_computation is None
             else self._previous_computation.preprocessing,
+            guard=guard_of(self.schedule, tuple(mailbox.clients)),
         )
         effects: list[Effect] = [SetTimer(f"{_DEADLINE_TIMER} {self._task_tag}", self._deadline_ns)]
         early = self._early_messages.pop_for_task(task.number)

@@ -4,10 +4,11 @@ The *schedule* derives each task from the public outputs so far, and the ``day_c
 participants and their keys.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping, Set
 from typing import Any
 
 from veilgrid.coordination.public.sparsity import ProblemShape
+from veilgrid.disclosures import OPENED_BY
 from veilgrid.mpc import (
     Engine,
     EnrolledClient,
@@ -17,6 +18,7 @@ from veilgrid.mpc import (
     Shares,
     run_concurrently,
 )
+from veilgrid.mpc.guard import Guard
 from veilgrid.sealed.anderson import Mixture
 from veilgrid.sealed.iteration.balance import find_unbalanced_intervals
 from veilgrid.sealed.iteration.dual import coefficients_digest
@@ -24,6 +26,7 @@ from veilgrid.sealed.iteration.inputs import (
     BID_LABEL,
     SETTLEMENT_AGENT_BUS,
     OneTimePads,
+    bus_of,
     client_of,
     fallback_demands,
 )
@@ -76,6 +79,18 @@ def clients_of(
             day_config.agent_key, 1
         )
     return clients
+
+
+def guard_of(schedule: TaskSchedule, clients: Collection[str]) -> Guard:
+    """Return the guard of the current task, to which ``clients`` have to submit [security 2.5]."""
+    rule = schedule.group_rule
+    excluded = set(schedule.excluded)
+
+    def is_large_enough(group: Set[str]) -> bool:
+        missing = {bus_of(client) for client in clients if client not in group}
+        return not rule.problem(excluded | missing)
+
+    return Guard(OPENED_BY["bids" if schedule.task.kind == BIDS else "plan"], is_large_enough)
 
 
 def program_of(

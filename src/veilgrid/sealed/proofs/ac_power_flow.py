@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.coordination.deterministic_float import ordered_sum
 from veilgrid.coordination.public.public_parameters import (
     COEFFICIENT_BITS,
@@ -445,9 +446,12 @@ def _negative_locations(
             (concatenate(group), 0) for _, group in groupby(slacks, lambda slack: slack.bound)
         ]
         signs = yield from signs_of_parts(mpc, groups)
-        bits = np.concatenate((yield from mpc.open_signs(*signs)))
+        opened = yield from mpc.open_signs(*signs, disclosure=disclosures.VIOLATED_LIMITS)
+        bits = np.concatenate(opened)
     else:
-        bits = np.array((yield from reveal_negative(mpc, [slack.data for slack in slacks])))
+        data = [slack.data for slack in slacks]
+        flags = yield from reveal_negative(mpc, data, disclosure=disclosures.VIOLATED_LIMITS)
+        bits = np.array(flags)
     indices = np.flatnonzero(bits.reshape(len(slacks), -1).any(axis=0))
     interval_count = params.interval_count
     return [[int(index // interval_count), int(index % interval_count)] for index in indices]
@@ -504,7 +508,9 @@ def _reveal_rounded(
     if not len(numbers):
         return []
     (truncated,) = yield from power_flow.truncate([numbers], bits - REVEALED_BITS, is_exact=True)
-    opened = yield from mpc.open(mpc.wrap(np.ascontiguousarray(truncated), 2**40))
+    opened = yield from mpc.open(
+        mpc.wrap(np.ascontiguousarray(truncated), 2**40), disclosures.POWER_FLOW
+    )
     return [value / 2.0**REVEALED_BITS for value in opened]
 
 
@@ -555,7 +561,8 @@ def _check_voltages(
     change_max = mpc.constant([to_fixed_point(CONVERGED_PU, POWER_BITS)]).data
     allowed = np.repeat(change_max, len(change), axis=0)
     slacks += [_add(allowed, change), _subtract(allowed, change)]
-    bits = np.array((yield from reveal_negative(mpc, slacks))).reshape(len(slacks), len(flat))
+    flags = yield from reveal_negative(mpc, slacks, disclosure=disclosures.VIOLATED_LIMITS)
+    bits = np.array(flags).reshape(len(slacks), len(flat))
     rows = list(bits)
     result: dict[str, Any] = {"low": [], "high": []}
     for name, limit in zip(("low", "high"), voltage_limits, strict=True):
@@ -583,7 +590,9 @@ def _check_ratings(
     bound = to_fixed_point(1.0 + TOLERANCE_PU, 2 * POWER_BITS)
     ceiling = np.repeat(mpc.constant([bound]).data, len(loadings), axis=0)
     bits, highest = yield from run_concurrently(
-        reveal_negative(mpc, [_subtract(ceiling, loadings)]),
+        reveal_negative(
+            mpc, [_subtract(ceiling, loadings)], disclosure=disclosures.VIOLATED_LIMITS
+        ),
         maxima(mpc, mpc.wrap(loadings, SQUARED_LOADING_MAX), masks=masks),
     )
     half, interval_count = len(loadings) // 2, params.interval_count

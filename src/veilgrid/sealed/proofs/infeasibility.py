@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.coordination.public.public_parameters import COEFFICIENT_BITS, POWER_BITS
 from veilgrid.coordination.public.sparsity import PRICE_MAX, ProblemShape
 from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Shares
@@ -159,6 +160,8 @@ def _check_gaps_and_limits(
     margin = to_fixed_point(INFEASIBILITY_MIN + suspicion.allowed_gap, COST_BITS + 1)
     excess_over_margin = subtract(excess, mpc.constant([margin]).data)
     values = mpc.wrap(np.concatenate([slacks, excess_over_margin]), HONEST_VALUE_MAX)
-    *verdicts, is_exceeded = yield from not_negative(mpc, values, HONEST_VALUE_MAX)
+    *verdicts, is_exceeded = yield from not_negative(
+        mpc, values, HONEST_VALUE_MAX, disclosures.VIOLATED_LIMITS
+    )
     pairs = zip([*buses, *buses], verdicts, strict=True)
     return sorted({bus for bus, is_valid in pairs if not is_valid}), is_exceeded

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.coordination.public.public_parameters import (
     COEFFICIENT_BITS,
     POWER_BITS,
@@ -337,13 +338,16 @@ def count_violations(mpc: Mpc, stack: StackedSites, *slacks: Slack) -> MpcCorout
     Counting costs two more products per number, so it is first checked whether any is negative.
     """
     if not (
-        yield from mpc.is_any_negative(*((slack.values, slack.dropped_bits) for slack in slacks))
+        yield from mpc.is_any_negative(
+            *((slack.values, slack.dropped_bits) for slack in slacks),
+            disclosure=disclosures.PROOF_CHECKS,
+        )
     ):
         return [0] * len(stack.shapes)
     bits = concatenate([*(yield from run_concurrently(*(_signs(mpc, slack) for slack in slacks)))])
     owners = np.concatenate([part for slack in slacks for part in slack.owners])
     counts = sum_by_index(bits.data, owners, len(stack.shapes))
-    return (yield from mpc.open(mpc.wrap(counts, len(bits))))
+    return (yield from mpc.open(mpc.wrap(counts, len(bits)), disclosures.PROOF_CHECKS))
 
 
 def _signs(mpc: Mpc, slack: Slack) -> MpcCoroutine[Shares]:

@@ -18,6 +18,7 @@ from typing import Final
 
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.mpc import Engine, Mpc, MpcCoroutine, Shares, concatenate
 from veilgrid.mpc.field.fields import BOUND_MAX, PRIME_FIELD, encode_words
 from veilgrid.mpc.rounds import run_concurrently
@@ -152,7 +153,9 @@ def apply_make_whole(
 def _count_losers(mpc: Mpc, uncovered: Shares, count: Shares) -> MpcCoroutine[int]:
     """Reveal how many sites lose if not all losses are covered, and zero otherwise."""
     is_uncovered = yield from mpc.is_negative((LOSS_TOLERANCE - uncovered).with_bound(TOTAL_MAX))
-    opened = yield from mpc.open((yield from mpc.multiply(is_uncovered, count)))
+    opened = yield from mpc.open(
+        (yield from mpc.multiply(is_uncovered, count)), disclosures.PLAN_TOTALS
+    )
     return int(opened[0])
 
 

@@ -13,6 +13,7 @@ from typing import Final
 
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.coordination.public.public_parameters import (
     COEFFICIENT_BITS,
     POWER_BITS,
@@ -167,7 +168,7 @@ def _exchange_cost(mpc: Mpc, params: PublicParameters, demand_p: Shares) -> MpcC
     total = by_bus[0]
     for bus in range(1, params.bus_count):
         total = PRIME_FIELD.add(np.ascontiguousarray(total), np.ascontiguousarray(by_bus[bus]))
-    exports = yield from reveal_negative(mpc, [total])
+    exports = yield from reveal_negative(mpc, [total], disclosure=disclosures.BINDING_LIMITS)
     tariff = np.where(np.array(exports) == 1, params.sell, params.buy) / params.price_unit
     weights = encode_words(np.rint(2.0 * tariff * 2.0**POWER_BITS).astype(np.int64))
     return mpc.wrap(PRIME_FIELD.inner_product(np.ascontiguousarray(total), weights), COMPARED_BOUND)
@@ -187,6 +188,8 @@ def _reveal_totals(
     ).with_bound(COMPARED_BOUND)
     cost = site_costs.with_bound(2**70).sum() + exchange
     gap = gaps.with_bound(2**70).sum() + exchange - site_payments.with_bound(2**70).sum() + rent
-    opened = yield from mpc.open(concatenate([cost, gap, exchange, rent]).with_bound(SUM_MAX))
+    opened = yield from mpc.open(
+        concatenate([cost, gap, exchange, rent]).with_bound(SUM_MAX), disclosures.PLAN_TOTALS
+    )
     cost_, gap_, exchange_, rent_ = (value / 2.0 ** (COST_BITS + 1) for value in opened)
     return cost_, gap_, exchange_, rent_

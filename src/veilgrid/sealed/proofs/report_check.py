@@ -9,6 +9,7 @@ from typing import Final
 
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.mpc import Engine, MpcCoroutine, Shares, concatenate
 from veilgrid.mpc.inputs.range_proofs import not_negative
 from veilgrid.mpc.prss import Stream
@@ -110,5 +111,7 @@ def find_false_reports(
             concatenate([*parts, cost_tolerance * round(1 / GAP_FRACTION) + certificate.gaps[bus]])
         )
         owners += [bus] * len(slacks[-1])
-    is_valid = yield from not_negative(mpc, concatenate(slacks), COMPARED_BOUND)
+    is_valid = yield from not_negative(
+        mpc, concatenate(slacks), COMPARED_BOUND, disclosures.PROOF_CHECKS
+    )
     return sorted({bus for bus, ok in zip(owners, is_valid, strict=True) if not ok})

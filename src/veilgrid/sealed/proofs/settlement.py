@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.coordination.public.public_parameters import POWER_MAX, PublicParameters
 from veilgrid.coordination.public.sparsity import PRICE_MAX, ProblemShape
 from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Shares, concatenate
@@ -174,7 +175,7 @@ def _check_flow_and_pay(
             for bus in pads.recipients_among(range(params.bus_count))
         }
         outputs[SETTLEMENT_AGENT_BUS] = final_payments.payments.data
-    _, masked = yield from pads.open(mpc, PRIME_FIELD.zeros(0), outputs)
+    _, masked = yield from pads.open(mpc, PRIME_FIELD.zeros(0), outputs, disclosures.PAYMENT)
     return result | {
         "worse_off": final_payments.worse_off_count,
         "electrical": power_flow_result,

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
+from veilgrid import disclosures
 from veilgrid.coordination.anderson import BALANCE_FACTOR
 from veilgrid.coordination.public.public_parameters import (
     COEFFICIENT_BITS,
@@ -375,7 +376,10 @@ def _failed_relations(
     sums = yield from random_combinations(mpc, errors)
     sum_tolerance = mpc.constant([tolerance << WEIGHT_BITS])
     is_within = yield from not_negative(
-        mpc, concatenate([sum_tolerance - sums, sum_tolerance + sums]), COMPARED_BOUND
+        mpc,
+        concatenate([sum_tolerance - sums, sum_tolerance + sums]),
+        COMPARED_BOUND,
+        disclosures.PROOF_CHECKS,
     )
     suspects = np.flatnonzero(~np.reshape(is_within, (2, len(pairs), -1)).all(axis=(0, 2))).tolist()
     if not suspects:
@@ -390,7 +394,9 @@ def _failed_relations(
             shared = relation.shared[indices[site]]
             bound = mpc.constant(relation.clipped_at[indices[site]].tolist())
             slacks += [-bound - shared, shared - bound]
-    holds = yield from not_negative(mpc, concatenate(slacks), COMPARED_BOUND)
+    holds = yield from not_negative(
+        mpc, concatenate(slacks), COMPARED_BOUND, disclosures.PROOF_CHECKS
+    )
     # A value may be too high only at the lower bound, and too low only at the upper bound.
     is_valid = [sides.any(axis=0).all() for sides in np.reshape(holds, (len(suspects), 2, -1))]
     failed = [pairs[index] for index, ok in zip(suspects, is_valid, strict=True) if not ok]
@@ -437,7 +443,10 @@ def _failed_amounts(
         [amount_tolerance(spot_check.allowed_gap, site_count, submissions.interval_count)]
     )
     is_within = yield from not_negative(
-        mpc, concatenate([tolerance - error, tolerance + error]), COMPARED_BOUND
+        mpc,
+        concatenate([tolerance - error, tolerance + error]),
+        COMPARED_BOUND,
+        disclosures.PROOF_CHECKS,
     )
     is_wrong = ~np.reshape(is_within, (2, -1)).all(axis=0)
     return [int(index) for index in np.concatenate(owners)[is_wrong]]

@@ -7,7 +7,7 @@ attempt, and a party hands out seeds only for that one.
 import hashlib
 import logging
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 from functools import partial
 from typing import Any, Final
 
@@ -46,6 +46,7 @@ from veilgrid.deploy.service.billing.slots import (
 )
 from veilgrid.deploy.service.process import Context
 from veilgrid.deploy.state import BILL_ATTEMPTS, BILL_INPUTS, BILL_RESULTS, StateError
+from veilgrid.disclosures import OPENED_BY
 from veilgrid.errors import Finding, RunAborted, VeilgridError
 from veilgrid.machine import (
     START,
@@ -60,6 +61,7 @@ from veilgrid.machine import (
     TimerFired,
 )
 from veilgrid.mpc import Engine, EnrolledClient, Finished, Mailbox, MpcCoroutine, Party, Submission
+from veilgrid.mpc.guard import Guard
 from veilgrid.signature import derive_decryption_key
 
 _ATTEMPT_PATIENCES: Final = 5
@@ -271,6 +273,7 @@ class PartyBilling(BillingService):
             session=digest_of(("bill", slot, attempt))[:16],
             public=digest_of((job, state.sources)),
             timeout_ns=round(self.patience_s * 1e9),
+            guard=Guard(OPENED_BY["bill"], partial(_has_enough_connections, job)),
         )
         effects = self._drive(slot, attempt, TimerFired(START))
         for sender, queue in self._early.items():
@@ -410,6 +413,12 @@ class PartyBilling(BillingService):
             dict(zip(outputs, signed.signatures, strict=True)),
             {name: held.seeds[name] for name in members},
         )
+
+
+def _has_enough_connections(job: BillJob, group: Set[str]) -> bool:
+    terms = job.terms
+    members = {terms.members[c.member].name for c in terms.connections() if c.name in group}
+    return is_group_large_enough(job, members)
 
 
 def _parties_of(job: BillJob, attempt: int) -> tuple[NodeId, ...]:

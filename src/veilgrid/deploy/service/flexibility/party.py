@@ -99,6 +99,7 @@ class _FlexibilitySlot(PlanSlot):
     def _compute(self, mpc: Engine, inputs: Mailbox) -> MpcCoroutine[dict[str, Any]]:
         terms, values = self.terms, list[float]()
         batch = yield from receive_batch(mpc, _AgreedInputs(inputs, terms.layout), 0)
+        mpc.narrow_group(batch.clients)
         if self._count(batch.clients) < terms.needed:
             pass
         elif terms.request is not None:

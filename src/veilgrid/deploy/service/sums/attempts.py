@@ -6,20 +6,23 @@ clock, says which one. No message can therefore change who computes.
 
 import copy
 import hashlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
 import msgspec
 
+from veilgrid.control.secure_signal import SignalQuery
 from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.deploy.service.sums.locks import acquire_lock
 from veilgrid.deploy.service.sums.messages import AttemptMessage, Slot, SlotResult
-from veilgrid.deploy.service.sums.schedule import Schedule
+from veilgrid.deploy.service.sums.schedule import Schedule, SlotTerms
 from veilgrid.deploy.state import StateError, StateStore
+from veilgrid.disclosures import OPENED_BY
 from veilgrid.errors import RunAborted
 from veilgrid.machine import START, Decide, Effect, Event, NodeId, Send, SetTimer, TimerFired
 from veilgrid.mpc import Engine, EnrolledClient, Finished, Mailbox, MpcCoroutine, Party
+from veilgrid.mpc.guard import Guard
 from veilgrid.secret import Randomness, Secret
 from veilgrid.signature import SupportsSigning
 
@@ -89,6 +92,8 @@ class Attempts:
         The computation, given the engine and the numbers of the attempt's parties.
     on_finished
         Receives the program's result.
+    terms
+        The slot's group. Its aggregates are opened only if the quorum of inputs counts.
 
     Attributes
     ----------
@@ -104,7 +109,9 @@ class Attempts:
         timeout_s: float,
         program: Callable[[Engine, tuple[int, ...]], MpcCoroutine[Any]],
         on_finished: Callable[[Any], list[Effect]],
+        terms: SlotTerms | SignalQuery,
     ) -> None:
+        self._terms = terms
         self._context, self._slot, self._timeout_s = context, slot, timeout_s
         self._public = msgspec.msgpack.encode(public, order="sorted")
         self._program, self._on_finished = program, on_finished
@@ -183,8 +190,12 @@ class Attempts:
             session=hashlib.sha256(self._session + b"%d" % attempt).digest()[:16],
             public=self._public,
             timeout_ns=round(self._timeout_s * 1e9),
+            guard=Guard(OPENED_BY[self._slot.kind], self._has_quorum),
         )
         return party
+
+    def _has_quorum(self, group: Set[str]) -> bool:
+        return sum(client in group for client in self._terms.independent) >= self._terms.needed
 
 
 def parse_timer(name: str) -> tuple[Slot, int, TimerFired]:

@@ -184,7 +184,9 @@ class LiveSlot:
 
     def _new_attempts(self) -> Attempts:
         context, query = self._context, self._terms.query
-        return Attempts(context, self._slot, query, _TIMEOUT_S, self._program, self._on_finished)
+        return Attempts(
+            context, self._slot, query, _TIMEOUT_S, self._program, self._on_finished, query
+        )
 
     def _update_terms(self) -> None:
         """Take the terms at the slot's start, so that an early offer keeps out no new request."""

@@ -39,6 +39,7 @@ class PlanSlot:
             max(schedule.timeout_s / 2, _TIMEOUT_MIN_S),
             self._program,
             self._on_finished,
+            terms,
         )
         self._ready_s, self._is_locked = math.inf, False
         self._finished_parties: set[NodeId] = set()

@@ -1,0 +1,219 @@
+"""The table of disclosure: everything that a community reveals, and to whom [security 2.5].
+
+A program names a row whenever it opens a value, and the engine of a party refuses any row that its
+computation lacks (:mod:`veilgrid.mpc.guard`). A process passes a result on only to the row's
+recipients (:mod:`veilgrid.deploy.service.recipients`).
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import Enum
+from typing import Final
+
+
+class Recipient(Enum):
+    """A role that may learn a value."""
+
+    PARTIES = "parties"
+    OPERATOR = "operator"
+    MEMBERS = "members"
+    OWNER = "the member concerned"
+
+
+class Group(Enum):
+    """The rule for the fewest members whose inputs have to count before a value is opened."""
+
+    NONE = "none"
+    PLAN = "`min_group_size` members"
+    QUORUM = "two thirds of the members, and `min_group_size`"
+    ALL_SITES = "all sites, with `min_group_size` members"
+    BILL = "three members with valid readings, or all"
+
+
+@dataclass(frozen=True)
+class Disclosure:
+    """One kind of value that is opened, encrypted for somebody, or passed on."""
+
+    label: str
+    content: str
+    recipients: tuple[Recipient, ...]
+    smallest_group: Group
+
+
+_EVERYBODY: Final = (Recipient.PARTIES, Recipient.OPERATOR, Recipient.MEMBERS)
+
+# -- every computation ---------------------------------------------------------------------------
+
+PARTICIPATION: Final = Disclosure(
+    "participation",
+    "whose input was missing, how many counted, and whether a request is in force",
+    _EVERYBODY,
+    Group.NONE,
+)
+INPUT_CHECKS: Final = Disclosure(
+    "checks of inputs",
+    "whether an input is in range, which an honest one always is",
+    _EVERYBODY,
+    Group.NONE,
+)
+
+# -- a joint plan --------------------------------------------------------------------------------
+
+PROOF_CHECKS: Final = Disclosure(
+    "checks of proofs",
+    "whether a site's states and proofs agree with its bid, which an honest site's do",
+    _EVERYBODY,
+    Group.NONE,
+)
+BINDING_LIMITS: Final = Disclosure(
+    "binding limits",
+    "which limits bind or are exceeded, and the direction of the exchange, by interval",
+    _EVERYBODY,
+    Group.PLAN,
+)
+PLAN_PROGRESS: Final = Disclosure(
+    "progress of a plan",
+    "inner products of the ADMM residuals, summed over all sites, and the intervals that need "
+    "another penalty",
+    _EVERYBODY,
+    Group.PLAN,
+)
+PLAN_TOTALS: Final = Disclosure(
+    "totals of a plan",
+    "cost, gap and congestion rent, and how many sites lose",
+    _EVERYBODY,
+    Group.PLAN,
+)
+VIOLATED_LIMITS: Final = Disclosure(
+    "violated limits",
+    "whether a day is infeasible or fails the AC power flow, where, and by roughly how much",
+    _EVERYBODY,
+    Group.PLAN,
+)
+POWER_FLOW: Final = Disclosure(
+    "AC power flow",
+    "the day's lowest and highest voltage and highest loading, and the error of the linear model "
+    "where a limit is violated, all rounded",
+    _EVERYBODY,
+    Group.PLAN,
+)
+PRICES: Final = Disclosure(
+    "prices",
+    "the prices at a site's bus, under a one-time pad",
+    (Recipient.OWNER,),
+    Group.PLAN,
+)
+PAYMENT: Final = Disclosure(
+    "payment",
+    "a site's payment, under a one-time pad; only the site also gets its own cost",
+    (Recipient.OPERATOR, Recipient.OWNER),
+    Group.PLAN,
+)
+
+# -- real-time control and flexibility -----------------------------------------------------------
+
+DAY_SUMS: Final = Disclosure(
+    "day-ahead sums",
+    "expected net demand, surplus and storage capacity in each interval",
+    (Recipient.PARTIES, Recipient.MEMBERS),
+    Group.QUORUM,
+)
+ERROR_SPREAD: Final = Disclosure(
+    "spread of errors",
+    "the spread of the forecast error at each network limit that could be reached",
+    (Recipient.PARTIES,),
+    Group.ALL_SITES,
+)
+ENVELOPES: Final = Disclosure(
+    "operating envelopes",
+    "whether a limit could be reached, and two positions that scale all envelopes",
+    (Recipient.PARTIES, Recipient.MEMBERS),
+    Group.ALL_SITES,
+)
+SIGNAL: Final = Disclosure(
+    "live signal",
+    "the clearing position, with noise",
+    (Recipient.PARTIES, Recipient.MEMBERS),
+    Group.QUORUM,
+)
+SAMPLE: Final = Disclosure(
+    "sampled slots",
+    "with `compare_offers`, which slots are kept, with their signal and fresh members",
+    (Recipient.PARTIES,),
+    Group.QUORUM,
+)
+RELIABILITY: Final = Disclosure(
+    "reliability",
+    "with `compare_offers`, whether a member's offers agree with the operator's readings",
+    (Recipient.PARTIES, Recipient.OPERATOR, Recipient.OWNER),
+    Group.NONE,
+)
+FIRM_FLEXIBILITY: Final = Disclosure(
+    "firm flexibility",
+    "the expected net import and four firm limits, rounded",
+    (Recipient.PARTIES, Recipient.OPERATOR),
+    Group.QUORUM,
+)
+SHORTFALL: Final = Disclosure(
+    "shortfall",
+    "by how much the community misses a request, rounded",
+    (Recipient.PARTIES, Recipient.OPERATOR),
+    Group.QUORUM,
+)
+DELIVERY: Final = Disclosure(
+    "delivered flexibility",
+    "the mean exchange and the shifted power during a request, rounded",
+    _EVERYBODY,
+    Group.QUORUM,
+)
+
+# -- a bill --------------------------------------------------------------------------------------
+
+BILL_PASSES: Final = Disclosure(
+    "passes of a bill",
+    "under the repeated key, how many passes the period needs",
+    (Recipient.PARTIES,),
+    Group.BILL,
+)
+MASKED_AMOUNTS: Final = Disclosure(
+    "masked amounts",
+    "nothing, because the amounts are under a uniform mask while they are rounded",
+    (Recipient.PARTIES,),
+    Group.NONE,
+)
+BILL_TOTALS: Final = Disclosure(
+    "totals of a bill",
+    "a member's energies and amounts for the period, under a one-time pad",
+    (Recipient.OPERATOR, Recipient.OWNER),
+    Group.BILL,
+)
+BILL_NOTE: Final = Disclosure(
+    "note of a bill",
+    "a member's address, its readings in the operator's files and its earlier totals, which the "
+    "operator encrypts",
+    (Recipient.OPERATOR, Recipient.OWNER),
+    Group.NONE,
+)
+
+OPENED_BY: Final[Mapping[str, tuple[Disclosure, ...]]] = {
+    "bids": (INPUT_CHECKS,),
+    "plan": (
+        INPUT_CHECKS,
+        PROOF_CHECKS,
+        BINDING_LIMITS,
+        PLAN_PROGRESS,
+        PLAN_TOTALS,
+        VIOLATED_LIMITS,
+        POWER_FLOW,
+        PRICES,
+        PAYMENT,
+    ),
+    "day": (INPUT_CHECKS, DAY_SUMS),
+    "envelope": (INPUT_CHECKS, ERROR_SPREAD, ENVELOPES),
+    "live": (INPUT_CHECKS, SIGNAL, SHORTFALL),
+    "audit": (INPUT_CHECKS, RELIABILITY),
+    "firm": (INPUT_CHECKS, FIRM_FLEXIBILITY),
+    "delivery": (INPUT_CHECKS, DELIVERY),
+    "bill": (INPUT_CHECKS, BILL_PASSES, MASKED_AMOUNTS, BILL_TOTALS),
+}
+"""The rows that each kind of computation may open."""
