@@ -9,8 +9,10 @@ import pytest
 from veilgrid.analytics.capacity.dispatch import CallBook, CallTiming, decide_call
 from veilgrid.analytics.capacity.power_plant import PowerPlant, RiskSettings
 from veilgrid.analytics.capacity.program import FailureModel
-from veilgrid.source.battery import BatteryReport, DirectionReport
-from veilgrid.source.calls import CallRequest, Droop
+from veilgrid.committee.kinds.capacity import build_power_plant
+from veilgrid.source.battery import Battery, BatteryReport, DirectionReport
+from veilgrid.source.calls import Call, CallRequest, Droop
+from veilgrid.study.fleet.batteries import define_query, make_fleet
 from veilgrid.study.fleet.replay import CleartextPlant
 from veilgrid.study.fleet.study import run_replay
 
@@ -118,6 +120,38 @@ def test_a_frequency_call_is_measured_against_the_energy_that_the_droop_asked_fo
     assert delivery["requested_kwh"] == pytest.approx(delivery["kw"] / 3 / 4, abs=1e-5)
     assert delivery["delivered_kwh"] == pytest.approx(25 / 3 / 4, abs=1e-3)
     assert result["learning"]["up"]["calls_learnt"] == 0
+
+
+def test_the_measured_frequency_response_is_the_energy_that_the_batteries_gave() -> None:
+    """The frequency wanders by 20 mHz and falls to 48.8 Hz once; one battery is frozen."""
+    fleet = make_fleet(12, 900, 3)
+    service = CleartextPlant(build_power_plant(define_query(fleet, 900), 900))
+    controllers = [Battery(0.0) for _ in fleet]
+    members = list(zip(fleet, controllers, map(service.plant.encoding, range(12)), strict=True))
+
+    def step(time_s: int, frequency_hz: float) -> float:
+        for battery, controller, _ in members:
+            battery.run(1, controller.step(time_s, battery.measure(frequency_hz)))
+        return sum(battery.power_kw for battery in fleet) / 3600
+
+    def report() -> np.ndarray:
+        return service.encode([controller.report(encoding) for _, controller, encoding in members])
+
+    step(1, 50.0)
+    result = service.run_round(1, report(), CallRequest(1000, "up", None, 900, Droop()))
+    (call,) = msgspec.convert(result["calls"], list[Call])
+    for _, controller, encoding in members:
+        controller.confirm(encoding, controller.report(encoding), 1, 1)
+        controller.accept_calls([call])
+    rng = np.random.default_rng(0)
+    deviation_hz = 0.02 * np.convolve(rng.normal(size=959), np.ones(60), "valid") / 60**0.5
+    deviation_hz[300:] -= 1.2 * np.exp(-np.arange(600) / 40)
+    true_kwh = sum(step(call.start_s + k, 50 + hz) for k, hz in enumerate(deviation_hz))
+    step(call.measured_s, 50.0)
+    (delivery,) = service.run_round(call.measured_s, report())["deliveries"]
+    asked_kwh = call.kw * np.clip((-deviation_hz - 0.01) / 0.19, 0, 1).sum() / 3600
+    assert delivery["requested_kwh"] == pytest.approx(asked_kwh, rel=0.005)
+    assert delivery["delivered_kwh"] == pytest.approx(true_kwh, rel=0.01)
 
 
 def test_a_single_report_is_not_revealed() -> None:

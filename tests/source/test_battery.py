@@ -122,6 +122,7 @@ def test_during_a_call_a_changing_offer_is_sent_once_in_each_period() -> None:
         ('"room_kwh":4,', "", "missing required field `room_kwh`"),
         ("1.5", "-1", "stored_kwh must be 0 or more"),
         ("1.5", '"1,5"', "Expected `float`, got `str`"),
+        ('"power_kw":0', '"power_kw":1e308', "is too large"),
         ("1.5", "NaN", "malformed"),
         ("baseline_kw", "baseline_w", "unknown field `baseline_w`"),
     ],

@@ -20,6 +20,7 @@ from veilgrid.source.calls import (
     ACTIVATION_SCALE,
     DIRECTIONS,
     FULFILMENT_SCALE,
+    POWER_MAX_KW,
     Call,
     Direction,
     sign_of,
@@ -63,6 +64,8 @@ class BatteryState(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
         for name in ("discharge_kw", "charge_kw", "stored_kwh", "room_kwh"):
             if not getattr(self, name) >= 0:
                 raise ValueError(f"{name} must be 0 or more")
+        if not abs(self.power_kw) + abs(self.baseline_kw) <= POWER_MAX_KW:
+            raise ValueError("power_kw or baseline_kw is too large")
 
     def offer_kw(self, direction: Direction, duration_s: float) -> float:
         """Return the power that the battery can add to its baseline for a duration."""

@@ -56,15 +56,15 @@ def _key_figures(summary: _Json) -> list[KeyFigure]:
     replay = summary["replay"]
     latency = summary["latency_s"]
     delivered = sum(call["is_delivered"] for call in summary["calls"])
+    results = f"{summary['results']} signed results in {summary['seconds']} s"
     is_fast = latency["p99"] is not None and latency["p99"] < 1
     is_firm = replay["delivered_share"] >= summary["confidence"] - _DELIVERY_TOLERANCE
     without = _percent(replay["without_risk_layer"]["delivered_share"])
     return [
-        KeyFigure("Signed results", str(summary["results"]), f"in {summary['seconds']} s"),
         KeyFigure(
             "Latency, 99th percentile",
             f"{_number(latency['p99'], 2)} s",
-            f"median {_number(latency['median'], 2)} s",
+            f"median {_number(latency['median'], 2)} s; {results}",
             "good" if is_fast else "bad",
         ),
         KeyFigure("Calls delivered by the service", f"{delivered} of {len(summary['calls'])}"),
@@ -194,8 +194,8 @@ def _latency_section(summary: _Json) -> Section:
         paragraphs=[
             "The latency lasts from the full second to the signed result, and includes 0.1 s for "
             "new offers. All processes share this machine, and loopback adds no network delay. "
-            f"In each second {_percent(service.CHANGING_SHARE, 0)} of the batteries change, and "
-            "around a call all of them do."
+            f"In each second, the households use {_percent(service.CHANGING_SHARE)} of the "
+            "batteries, which then send new offers. Around a call, all batteries do."
         ],
         charts=[
             plot_series(
@@ -262,6 +262,7 @@ def _reliability_section(replay: _Json) -> Section:
                 series,
                 x_title="call",
                 y_title="reliability",
+                caption="A battery that offers little is tested little, so its weight moves slowly.",
             )
         ],
     )

@@ -23,8 +23,8 @@ from veilgrid.study.loopback_committee import RESULT_TIMEOUT_S, LoopbackCommitte
 
 DURATION_S: Final = 2
 """The duration of the stated capacity and of each call, short enough for a study in real time."""
-CHANGING_SHARE: Final = 0.02
-"""The part of the fleet whose stored energy changes in each second."""
+CHANGING_SHARE: Final = 0.025
+"""The part of the fleet that its households use in each second; over 2 % then send a new offer."""
 
 SHOCK_CALL: Final = 2
 FREQUENCY_CALL: Final = 4
