@@ -40,10 +40,8 @@ def measure(options: argparse.Namespace, network: Namespaces, round_trip_s: floa
         LoopbackCommittee(file, parties=PARTIES, wiring=network) as committee,
         network.launch_context(BATTERIES),
     ):
-        # The batteries stand for other machines. Thousands of threads that wait for the
-        # interpreter would each wake every 5 ms to ask for it.
-        os.nice(3)
-        sys.setswitchinterval(1)
+        os.nice(3)  # The batteries stand for other machines.
+        sys.setswitchinterval(0.05)  # Each waiting thread asks for the interpreter this often.
         live = LiveFleet(committee, fleet, 0)
         live.connect(lambda text: print(text, file=sys.stderr))
         live.run(options.warm_up, makes_calls=False)

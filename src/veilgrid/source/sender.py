@@ -359,12 +359,13 @@ class Sender:
                 if has_changed():
                     return
                 check_at = time.monotonic() + check_interval_s
-            elif self._is_reading_lost():
+            elif self.is_reading_lost():
                 return
             else:
                 poll_at = time.monotonic() + poll_interval_s
 
-    def _is_reading_lost(self) -> bool:
+    def is_reading_lost(self) -> bool:
+        """Ask the coordinator whether the parties no longer hold the last reading."""
         try:
             return (
                 self._connection.request(

@@ -40,11 +40,13 @@ from veilgrid.runtime.supervisor.lifecycle import Launched, Supervisor, spawn_py
 from veilgrid.runtime.supervisor.lifeline import lifeline
 from veilgrid.runtime.supervisor.wiring import LOOPBACK_HOST, Loopback, Wiring
 from veilgrid.source.sender import Sender, read_invitation
+from veilgrid.study import stamp_lines
 
 RESULT_TIMEOUT_S: Final = 600.0
 """The default wait for a result, which allows for compiling the kernels on first use."""
 
 _PORTS: Final = range(5_000, 9_900)
+_STAMPER: Final = "stamper"
 _PORT_ATTEMPTS: Final = 100
 _POLL_S: Final = 0.02
 _JOIN_TIMEOUT_S: Final = 10.0
@@ -60,7 +62,7 @@ class TimedResult:
     Attributes
     ----------
     latency_s
-        The time from the end of its interval until the coordinator logged it.
+        The time from the end of its interval until it appeared in the coordinator's log.
     """
 
     fields: dict[str, Any]
@@ -130,8 +132,9 @@ class LoopbackCommittee:
             stack.callback(self.stopping.set)
             self._create_folder()
             spawn_options = stack.enter_context(lifeline())
+            self.supervisor.start(_STAMPER, partial(self._launch_stamper, spawn_options))
             for node in self._nodes:
-                self.supervisor.start(node, partial(self._launch, node, spawn_options))
+                self.supervisor.start(node, partial(self._launch_node, node, spawn_options))
             self._stack = stack.pop_all()
         return self
 
@@ -185,7 +188,7 @@ class LoopbackCommittee:
             raise _CommitteeStopped
 
     def next_result(self, timeout_s: float = RESULT_TIMEOUT_S) -> TimedResult:
-        """Wait for the next result of any query. Call it promptly, because it measures latency.
+        """Wait for the next result of any query.
 
         Raises
         ------
@@ -193,18 +196,18 @@ class LoopbackCommittee:
             A process has ended, or no valid result has come in time.
         """
         deadline = time.monotonic() + timeout_s
-        while (line := self._read_line()) is None:
+        while (stamped := self._read_line()) is None:
             self._check_health()
             if time.monotonic() > deadline:
                 problem = f"the committee gave no result within {timeout_s:g} s"
                 raise TransportError(f"{problem}: {self._log_tail(COORDINATOR)}")
             time.sleep(_POLL_S)
-        logged_s = self._results_path().stat().st_mtime
+        logged_s, _, line = stamped.partition(b" ")
         (checked,) = check_lines([line], self.settings.deployment)
         if checked.problem:
             raise TransportError(f"a result of the committee {checked.problem}")
         fields = decode_result_line(line)
-        return TimedResult(fields, logged_s - fields["time"])
+        return TimedResult(fields, float(logged_s) - fields["time"])
 
     def results(self) -> Iterator[TimedResult]:
         """Yield the results as they come; see :meth:`next_result`."""
@@ -247,12 +250,18 @@ class LoopbackCommittee:
                 invitation = msgspec.structs.replace(read_invitation(path), host=host)
                 path.write_bytes(msgspec.json.encode(invitation))
 
-    def _launch(self, node: str, spawn_options: dict[str, Any]) -> Launched:
+    def _launch_node(self, node: str, spawn_options: dict[str, Any]) -> Launched:
         arguments = ["-m", "veilgrid", "node", str(self._node_path(node))]
-        with (
-            self._wiring.launch_context(NodeId(node)),
-            (self.folder / f"{node}.log").open("ab") as log,
-        ):
+        with self._wiring.launch_context(NodeId(node)):
+            return self._launch(node, arguments, spawn_options)
+
+    def _launch_stamper(self, spawn_options: dict[str, Any]) -> Launched:
+        results = self.folder / RESULTS_FOLDER / f"{COORDINATOR}.jsonl"
+        arguments = ["-m", stamp_lines.__name__, str(results), str(self._results_path())]
+        return self._launch(_STAMPER, arguments, spawn_options)
+
+    def _launch(self, name: str, arguments: list[str], spawn_options: dict[str, Any]) -> Launched:
+        with (self.folder / f"{name}.log").open("ab") as log:
             options = {"stdout": log, "stderr": log, "start_new_session": True}
             return Launched(spawn_python(arguments, **options, **spawn_options))
 
@@ -260,10 +269,10 @@ class LoopbackCommittee:
         return self.folder / "nodes" / f"{node}.toml"
 
     def _results_path(self) -> Path:
-        return self.folder / RESULTS_FOLDER / f"{COORDINATOR}.jsonl"
+        return self.folder / "stamped-results.txt"
 
     def _read_line(self) -> bytes | None:
-        """Return the next complete line of the coordinator's results, if there is one."""
+        """Return the next complete line of the stamped results, if there is one."""
         if self._log is None:
             if not self._results_path().exists():
                 return None
@@ -279,7 +288,7 @@ class LoopbackCommittee:
         if self._errors:
             raise self._errors[0]
         self.supervisor.wait_until(lambda: True, 0.0)
-        for node in self._nodes:
+        for node in (*self._nodes, _STAMPER):
             if process_exit := self.supervisor.exit_of(node):
                 raise TransportError(f"{process_exit}: {self._log_tail(node)}")
 

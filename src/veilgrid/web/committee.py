@@ -68,6 +68,8 @@ def _card(name: str, result: dict[str, Any]) -> Card:
 
 def _details(result: dict[str, Any]) -> Iterator[str]:
     yield f"{_unit(result)}: {result['function']} of {result['accepted']:,} sources"
+    if "down" in result:
+        yield f"up for {result['duration_s']} s, and {result['down']['capacity_kw']:,.6g} kW down"
     if "volume" in result:
         yield f"{result['volume']:,.6g} units traded"
     by_reason: dict[str, list[str]] = {}

@@ -262,7 +262,7 @@ def _reliability_section(replay: _Json) -> Section:
                 series,
                 x_title="call",
                 y_title="reliability",
-                caption="A battery that offers little is tested little, so its weight moves slowly.",
+                caption="A battery that offers little is tested little, so it is learnt slowly.",
             )
         ],
     )

@@ -6,6 +6,7 @@ runs the controllers, and one receives the calls for all of them, as on a gatewa
 
 import math
 import random
+import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -34,7 +35,7 @@ _TICK_S: Final = 0.5
 _FREQUENCY_DIP_HZ: Final = (0.005, 0.08, 0.25, 0.12)
 """The fall of the frequency in each tick of the frequency call."""
 _CALL_SPACING_MIN_S: Final = 5
-_JOINING_MAX: Final = 400
+_JOINING_MAX: Final = 200
 """The number of batteries that register at the same time."""
 _STALLED_RESULTS: Final = 300
 
@@ -87,6 +88,7 @@ class LiveFleet:
         self._fleet = fleet
         self._rng = random.Random(f"{seed} changes")  # noqa: S311 - a simulation
         self._clients = [BatteryClient() for _ in fleet]
+        self._wake_ups = [threading.Event() for _ in fleet]
         self._calls: list[CallTruth] = []
         self._rejections: list[str] = []
         self._accepted: list[Call] = []
@@ -104,18 +106,19 @@ class LiveFleet:
         committee = self._committee
         for battery, client in zip(self._fleet, self._clients, strict=True):
             client.step(time.time(), battery.measure())
-        started = counted = stalled = 0
+        started = counted = announced = stalled = 0
         while counted < len(self._fleet):
             for row in range(started, min(counted + _JOINING_MAX, len(self._fleet))):
-                work = partial(self._send_reports, self._clients[row])
+                work = partial(self._send_reports, row)
                 committee.start_source(self._fleet[row].name, work)
                 started += 1
             accepted = next(self._results).fields.get("accepted", 0)
             stalled = 0 if accepted > counted else stalled + 1
             if stalled > _STALLED_RESULTS:
                 raise TransportError(f"only {counted} of {len(self._fleet)} batteries are counted")
-            if accepted > counted:
-                counted = accepted
+            counted = max(counted, accepted)
+            if counted == len(self._fleet) or counted >= announced + _JOINING_MAX:
+                announced = counted
                 progress(f"{counted} of {len(self._fleet)} batteries are counted")
         committee.start_thread(self._simulate)
         committee.start_thread(self._receive_calls)
@@ -139,15 +142,19 @@ class LiveFleet:
                 break
         return ServiceRun(results, list(self._calls), deliveries, self._rejections)
 
-    def _send_reports(self, client: BatteryClient, sender: Sender) -> None:
+    def _send_reports(self, row: int, sender: Sender) -> None:
+        """Send whenever the simulation signals news; thousands of threads must not poll for it."""
+        client = self._clients[row]
+        wake_up = self._wake_ups[row]
         stopping = self._committee.stopping
+        jitter = random.Random(row).uniform(0.5, 0.9)  # noqa: S311 - as in the ordinary client
         while not stopping.is_set():
             offer = sender.wait_for_round(RESULT_TIMEOUT_S)
             client.send(sender, offer)
-            if sender.is_held:
-                sender.wait_while_held(
-                    offer, lambda: stopping.is_set() or client.has_news(), offer.every_s
-                )
+            while sender.is_held and not stopping.is_set() and not client.has_news():
+                if not wake_up.wait(jitter * offer.poll_interval_s) and sender.is_reading_lost():
+                    break
+                wake_up.clear()
 
     def _receive_calls(self) -> None:
         committee = self._committee
@@ -188,7 +195,7 @@ class LiveFleet:
     def _simulate(self) -> None:
         """Advance the batteries tick by tick. Late ticks keep their time, so none is skipped."""
         set_points: list[float | None] = [None] * len(self._fleet)
-        pairs = list(zip(self._fleet, self._clients, strict=True))
+        all_rows = range(len(self._fleet))
         truth = None
         for time_s in self._ticks():
             if truth is not None:
@@ -196,18 +203,19 @@ class LiveFleet:
                     battery.run(_TICK_S, set_point_kw)
                 total_kw = sum(battery.power_kw for battery in self._fleet)
                 truth.delivered_kw.append(sign_of(truth.call.direction) * total_kw)
-            changes = self._rng.sample(pairs, self._count_changes())
-            for battery, _ in changes:
-                battery.use()
+            used_rows = self._rng.sample(all_rows, self._count_changes())
+            for row in used_rows:
+                self._fleet[row].use()
             truth = self._running_call(time_s)
             frequency_hz = NOMINAL_HZ if truth is None else self._record_tick(truth, time_s)
-            if not any(time_s <= entry.call.measured_s for entry in self._calls):
-                for battery, client in changes:  # No other battery has anything to do.
-                    client.step(time_s, battery.measure())
-                continue
-            set_points = [
-                client.step(time_s, device.measure(frequency_hz)) for device, client in pairs
-            ]
+            is_called = any(time_s <= entry.call.measured_s for entry in self._calls)
+            for row in all_rows if is_called else used_rows:
+                client = self._clients[row]
+                set_points[row] = client.step(time_s, self._fleet[row].measure(frequency_hz))
+                if client.has_news():
+                    self._wake_ups[row].set()
+        for wake_up in self._wake_ups:
+            wake_up.set()
 
     def _ticks(self) -> Iterator[float]:
         time_s = float(math.ceil(time.time()))
