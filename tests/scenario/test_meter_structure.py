@@ -234,6 +234,16 @@ def test_a_keyword_in_a_name_gets_a_question_unless_the_name_is_listed(name):
         assert_energy(data.meters[name], ANNA)
 
 
+@pytest.mark.parametrize("name", ["Army Surplus", "Happy Return Inn"])
+def test_a_keyword_in_the_name_of_a_file_or_in_a_cell_pays_no_consumer(name):
+    rows = pd.DataFrame({name: ANNA, "ben": BEN}, HOURS).rename_axis("time").stack()
+    long_form = rows.rename_axis(["time", "member"]).rename("value").to_csv()
+    for files in ({f"{name}.csv": table(value=ANNA)}, {"readings.csv": long_form}):
+        with pytest.raises(UnclearInput, match="like"):
+            read(files, unit="kWh")
+        assert_energy(read(files, unit="kWh", names=[name]).meters[name], ANNA)
+
+
 def test_one_tried_setting_serves_all_files_of_a_layout(read_folder):
     files = {"mill.csv": frame({"Xa": ANNA, "Xb": CAFE})}
     files["weir.csv"] = frame({"Xa": CAFE, "Xb": BEN})

@@ -144,8 +144,14 @@ def _roles_of_files(
                 chosen[file] = role
         elif role and not channel.label.role:
             chosen[file] = role
-            is_inside = labels.has_role_inside(stems[file])
-            if role == "export" and is_inside and not _profile(channel, context).may_feed_in:
+            capitalised = " ".join(re.findall(r"(?<= )[A-Z][a-z]+", file))
+            is_name = labels.has_role_inside(stems[file]) or role_of(capitalised) == role
+            if (
+                role == "export"
+                and is_name
+                and not is_paired
+                and not _profile(channel, context).may_feed_in
+            ):
                 problem = "has a word for feed-in in its name, but values like a consumer's"
                 advice = advise(file, 'direction = "import" or "export"')
                 context.diagnostics.errors.append(
