@@ -45,6 +45,16 @@ def test_a_community_plans_controls_and_bills_under_faults(street: Path) -> None
     assert len(result["changes"]) == 3
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("role", ["member", "operator"])
+def test_a_participant_that_lies_before_it_signs_breaks_no_invariant(street: Path, role) -> None:
+    output = veilgrid("simulate", street, "--days", 1, "--seed", SEED, "--corrupt", role, "--json")
+    result = json.loads(output.splitlines()[-1])
+    assert result["violations"] == []
+    assert (result["days_planned"], result["periods_billed"]) == (1, 1)
+    assert result["faults"]["signed_lie"] >= 8
+
+
 def forget_log_records(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(wal.WriteAheadLog, "append", lambda log, records: log.records.extend(records))
 
@@ -84,6 +94,8 @@ def test_a_planted_bug_is_found(
 def test_unsuitable_input_is_rejected(street: Path, tmp_path: Path) -> None:
     with pytest.raises(InputError, match="--runs: cannot be combined with --days"):
         veilgrid("simulate", street, "--days", 1, "--runs", 2)
+    with pytest.raises(InputError, match="--corrupt: applies only to a community"):
+        veilgrid("simulate", street, "--corrupt", "party")
     morning = slice_scenario(Recording(street).day(date(2025, 3, 3)), 0, 12)
     with pytest.raises(InputError, match="does not cover a whole day"):
         veilgrid("simulate", save_scenario(morning, tmp_path / "morning"), "--days", 1)

@@ -11,7 +11,7 @@ import json
 import secrets
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 import msgspec
@@ -30,6 +30,9 @@ from veilgrid.study.simulation.day import SimulatedDay, membership_for, simulate
 from veilgrid.study.simulation.evidence import simulate_attestation
 from veilgrid.study.simulation.faults import Faults, check_faults
 from veilgrid.study.simulation.neighbour_day import roster_for, simulate_neighbour_day
+
+if TYPE_CHECKING:
+    from veilgrid.study.community.insider import Role
 
 
 @click.command()
@@ -64,6 +67,12 @@ from veilgrid.study.simulation.neighbour_day import roster_for, simulate_neighbo
     help="Simulate a community with four parties for this many days instead, with faults that "
     "follow from the seed. The scenario's days are repeated as needed.",
 )
+@click.option(
+    "--corrupt",
+    type=click.Choice(["member", "party", "operator"]),
+    help="With --days, one process of this role is corrupt throughout. It alters its operations "
+    "in the log and its live offers before it signs them, and invents harmful operations.",
+)
 @add_worker_options
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def simulate(
@@ -73,6 +82,7 @@ def simulate(
     coordination: str,
     runs: int,
     days: int | None,
+    corrupt: "Role | None",
     jobs: int,
     cluster: str | None,
     as_json: bool,
@@ -92,6 +102,8 @@ def simulate(
       veilgrid simulate six-bus --coordination neighbour --seed 1
 
       veilgrid simulate street --days 7 --seed 1
+
+      veilgrid simulate street --days 7 --corrupt operator --seed 1
     """
     first_seed = secrets.randbits(31) if seed is None else seed
     if days is not None:
@@ -100,7 +112,10 @@ def simulate(
         if unused := [option for option, value in given.items() if value]:
             advice = "leave it out; a community's faults follow from --seed"
             raise InputError(Finding(o, "cannot be combined with --days", advice) for o in unused)
-        return _simulate_community(scenario, days, first_seed, as_json=as_json)
+        return _simulate_community(scenario, days, first_seed, corrupt, as_json=as_json)
+    if corrupt is not None:
+        advice = "add --days, or name the Byzantine participants of a masked day in --faults"
+        raise InputError([Finding("--corrupt", "applies only to a community", advice)])
     workers = Workers(jobs=jobs, cluster=cluster)
     check_workers(workers)
     loaded = open_scenario(scenario)
@@ -128,7 +143,9 @@ def simulate(
     return 0 if _is_successful(result) else 1
 
 
-def _simulate_community(scenario: str, days: int, seed: int, *, as_json: bool) -> int:
+def _simulate_community(
+    scenario: str, days: int, seed: int, corrupt: "Role | None", *, as_json: bool
+) -> int:
     from veilgrid.study.community.recording import Recording
     from veilgrid.study.community.simulation import simulate_community
 
@@ -137,7 +154,7 @@ def _simulate_community(scenario: str, days: int, seed: int, *, as_json: bool) -
     if not as_json:
         click.echo(f"seed {seed}: simulating {len(recording.homes)} homes", err=True)
     with show_progress_bar(days, "simulated days") as advance:
-        result = simulate_community(recording, days, seed, advance)
+        result = simulate_community(recording, days, seed, advance, corrupt)
     fault_count = sum(result.faults.values())
     if as_json:
         summary = asdict(result) | {"faults_injected": fault_count, "remarks": warnings}

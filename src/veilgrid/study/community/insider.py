@@ -36,7 +36,6 @@ from veilgrid.grid.network import Floats
 from veilgrid.study.community.faults import altered
 
 Role = Literal["member", "party", "operator"]
-ROLES: Final[tuple[Role, ...]] = ("member", "party", "operator")
 _ALTERED_SHARE: Final = 0.3
 _OFFER_FACTORS: Final = (-1.0, 0.0, 3.0, 1e6)
 
