@@ -12,7 +12,6 @@ stored as ``remarks``.
 import os
 import re
 import shutil
-import sys
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -110,7 +109,7 @@ def locked(archive: Path) -> Iterator[None]:
 
 @contextmanager
 def _exclusive(folder: Path) -> Iterator[None]:
-    if sys.platform == "win32":  # A folder cannot be opened there.
+    if not hasattr(os, "fork"):  # Windows cannot lock a folder.
         from filelock import FileLock
 
         with FileLock(folder / ".lock"):

@@ -11,7 +11,7 @@ from numpy.lib.stride_tricks import sliding_window_view
 from veilgrid.control.model import SiteModel, Store
 from veilgrid.grid.network import Floats
 
-STRESS_FRACTION: Final = 0.4
+STRESS_FRACTION: Final = 0.5
 """A stressed demand exceeds the forecast by this part of it.
 
 A site has error samples of its own meter only. This margin stands for what they miss, and for the
