@@ -41,12 +41,15 @@ def clip_to_limits(line: Line, values: Floats, margin: float) -> Floats:
 
 
 def overload(line: Line, flow: Floats) -> float:
-    """Return the largest amount by which flows (P or Q, interval) exceed the rating, or zero."""
+    """Return the largest amount by which flows (P or Q, interval) exceed the rating, or zero.
+
+    It is relative to ratings below one per-unit, because the AC check is relative too.
+    """
     near = _outside_circle(flow, line.apothem_pu)
     if not len(near):
         return 0.0
     excess = _projections(flow[0, near], flow[1, near]) - line.apothem_pu[near]
-    return max(float(excess.max()), 0.0)
+    return max(float((excess / np.clip(line.apothem_pu[near], 1e-3, 1.0)).max()), 0.0)
 
 
 def marginal_tariff(supply: Supply, exchange: Floats, penalty: Floats | float) -> Floats:
