@@ -16,21 +16,19 @@ from tests.support.sweep_size import sweep_size
 from veilgrid.analytics.inputs.orders import read_orders
 from veilgrid.analytics.inputs.table import open_table
 from veilgrid.analytics.market import order_shares, run
-from veilgrid.analytics.market.flag_orders_cleartext import (
-    OrderBook,
-    cap_quantities,
-    find_flags,
-    flag_payment_cycles,
-    next_weight,
-)
-from veilgrid.analytics.market.orders import quantise_orders
-from veilgrid.analytics.market.run import build_market_report, clear_orders
+from veilgrid.analytics.market.flag_reasons import flag_payment_cycles
+from veilgrid.analytics.market.order_book import OrderBook, cap_quantities
+from veilgrid.analytics.market.screening_rules import DEFAULT_RULES
 from veilgrid.analytics.market.zones import assign_zones
 from veilgrid.cli.analytics import market as _market
 from veilgrid.cli.analytics.capacity import capacity
 from veilgrid.cli.analytics.market import market
+from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.inputs import gateways
+from veilgrid.mpc.inputs.batch import cleartext_batch
+from veilgrid.mpc.session.run_local_batch import BulkResult
 from veilgrid.scenario.folders import open_scenario, save_scenario
+from veilgrid.secret import Secret
 
 HEADER = "participant,side,price,quantity"
 Line = tuple[str, str, float, float]
@@ -76,12 +74,21 @@ def neighbours(count: int, seed: int = 1, size: float = 4.0) -> list[Line]:
 def plainly(
     folder: Path, lines: Sequence[Sequence[object]], header: str = HEADER
 ) -> dict[str, Any]:
-    """Return the report of a round in the clear, under the rule for large markets."""
+    """Return the report of a round on cleartext, under the rule for large markets."""
     orders, _, _ = read_orders(open_table(written(folder, lines, header)))
-    grid = quantise_orders(orders)
-    rule = "uniform-price"
-    done = clear_orders(grid, orders.book.is_buy, orders.weights, rule, None, in_cleartext=True)
-    return build_market_report(orders, grid, done, rule)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(run, "bulk_round", cleartext_round)
+        return run.clear_round(orders, "uniform-price")
+
+
+def cleartext_round(
+    _purpose: bytes, layout: Any, names: list[str], inputs: Any, program: Any, **_: Any
+) -> BulkResult:
+    """Run a round's program on the numbers themselves, which is faster than three parties."""
+    mpc = CleartextEngine()
+    output = mpc.run(program(mpc, cleartext_batch(mpc, layout, inputs(np.arange(len(names))))))
+    pads = Secret(np.zeros((len(names), 2), np.uint64))
+    return BulkResult(output, {}, 0.0, 0, 0.0, [output], pads, degree=0)
 
 
 def best_welfare(lines: Sequence[Line]) -> float:
@@ -298,15 +305,10 @@ def test_a_seller_whose_price_moves_the_market_is_flagged(tmp_path: Path) -> Non
     assert ("dear", "outlier") in flags
 
 
-def test_a_pivotal_seller_is_flagged() -> None:
-    book = OrderBook(
-        ["a", *"bcdefghij"],
-        np.array([True] + [False] * 9),
-        np.full(10, 10.0),
-        np.array([10.0, 5.0] + [1.0] * 8),
-        np.full(10, np.nan),
-    )
-    kinds = {(flag.participant, flag.kind) for flag in find_flags(book, 10.0, 10.0, {})}
+def test_a_pivotal_seller_is_flagged(tmp_path: Path) -> None:
+    lines: list[Line] = [("a", "buy", 10.0, 10.0), ("b", "sell", 10.0, 5.0)]
+    lines += [(name, "sell", 10.0, 1.0) for name in "cdefghij"]
+    kinds = flagged(plainly(tmp_path, lines))
     assert ("b", "pivotal") in kinds
     assert ("c", "pivotal") not in kinds
 
@@ -329,13 +331,24 @@ def test_payment_cycles_are_flagged() -> None:
 
 
 def test_flags_lower_the_next_weight_and_good_rounds_restore_it() -> None:
-    weight = next_weight(1.0, frozenset({"spoof"}))
+    weight = DEFAULT_RULES.next_weight(1.0, frozenset({"spoof"}))
     assert weight == pytest.approx(0.1)
-    assert next_weight(weight, frozenset({"wash"})) == 0.02
+    assert DEFAULT_RULES.next_weight(weight, frozenset({"wash"})) == 0.02
     rounds = 0
     while weight < 1.0:
-        weight, rounds = next_weight(weight, frozenset()), rounds + 1
+        weight, rounds = DEFAULT_RULES.next_weight(weight, frozenset()), rounds + 1
     assert rounds == 10
+
+
+def test_the_screening_parameters_change_flags_and_weights(tmp_path: Path) -> None:
+    lines = [*neighbours(8), ("dear", "sell", 35.0, 1.0)]
+    path = written(tmp_path, lines)
+    assert ("dear", "outlier") not in flagged(called(path, "--price-score", "20"))
+    report = called(path, path, "--mild-penalty", "0.25")
+    assert {"participant": "dear", "weight": 0.25} in report["rounds"][1]["weights"]
+    assert (report["parties"], report["degree"]) == (3, 1)
+    errors = refused(path, "--penalty", "2", "--price-score", "3.14", "--recovery", "nan")
+    assert all(name in errors for name in ("--penalty", "--price-score", "--recovery"))
 
 
 # -- on a network ---------------------------------------------------------------------------

@@ -180,12 +180,12 @@ def test_the_command_reports_the_quantity_that_each_bidder_opened(tmp_path: Any)
     path.write_text("\n".join(rows) + "\n")
     orders, _, _ = read_orders(open_table(path))
     grid = quantise_orders(orders)
-    done = clear_orders(grid, orders.book.is_buy, orders.weights, UNIFORM_PRICE, 1)
-    assert done.opened is not None
-    assert done.clearing.low == done.clearing.high, "somebody is rationed"
+    done = clear_orders(grid, orders.weights, UNIFORM_PRICE, 1)
+    clearing = done.zones[0].clearing
+    assert clearing.low == clearing.high, "somebody is rationed"
     assert (np.abs(done.opened - done.traded) <= 1).all()
-    assert sum(compute_payments(done.traded, orders.book.is_buy, done.clearing.price)) == 0
-    assert re.fullmatch("uniform-price", done.clearing.rule)
+    assert sum(compute_payments(done.traded, orders.book.is_buy, clearing.price)) == 0
+    assert re.fullmatch("uniform-price", clearing.rule)
 
 
 def test_payment_cycles_are_flagged_and_bad_rows_are_listed(tmp_path: Any) -> None:

@@ -1,5 +1,6 @@
 """Market surveillance on shares equals its cleartext form and reveals nothing else."""
 
+from fractions import Fraction
 from typing import Any
 
 import numpy as np
@@ -7,7 +8,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.market_oracle import expected_flags
 from tests.support.sweep_size import sweep_size
+from veilgrid.analytics.market import flag_prices
 from veilgrid.analytics.market.allocation import ALLOCATION_SCALE, unscale_allocation
 from veilgrid.analytics.market.auction import (
     TRADE_REDUCTION,
@@ -18,21 +21,17 @@ from veilgrid.analytics.market.auction import (
     encode_orders,
     order_layout,
 )
-from veilgrid.analytics.market.flag_orders_cleartext import (
-    MPC_KINDS,
-    OrderBook,
-    cap_fixed_point,
-    find_flags,
-)
-from veilgrid.analytics.market.flag_orders_mpc import CAP_BIDDERS_MIN, screen_orders
+from veilgrid.analytics.market.order_book import OrderBook, cap_fixed_point
+from veilgrid.analytics.market.order_groups import sample_positions
 from veilgrid.analytics.market.orders import Orders, quantise_orders
-from veilgrid.analytics.market.program import RoundOutput, screen_and_clear
+from veilgrid.analytics.market.program import AuctionRound, RoundOutput
+from veilgrid.analytics.market.screening import screen_orders
+from veilgrid.analytics.market.screening_rules import DEFAULT_RULES
 from veilgrid.analytics.market.size_threshold_tables import (
+    CAP_BIDDERS_MIN,
     SAMPLE_SIZE,
-    compute_cap,
     compute_profile,
     market_share_limit,
-    sample_participants,
 )
 from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.engine import Engine
@@ -40,6 +39,7 @@ from veilgrid.mpc.inputs.batch import cleartext_batch
 from veilgrid.mpc.session.run_local_batch import bulk_round
 
 STEP = 1e-6
+SHARE = DEFAULT_RULES.exact_size_share
 
 
 def book_of(orders: list[tuple[int, bool, int, int, int]]) -> OrderBook:
@@ -59,19 +59,19 @@ def book_of(orders: list[tuple[int, bool, int, int, int]]) -> OrderBook:
     )
 
 
-def on_shares(mpc: Any, book: OrderBook, rule: str, weights: Any, batch: Any) -> Any:
-    return screen_and_clear(mpc, batch, book.groups, weights, rule)
+def on_shares(mpc: Any, book: OrderBook, rule: str, weights: Any, batch: Any, **more: Any) -> Any:
+    round_ = AuctionRound(
+        layout=batch.layout, groups=book.groups, weights=weights, rule=rule, **more
+    )
+    return round_.clear(mpc, batch)
 
 
-def clear_kinds(
-    book: OrderBook, price: float | None, volume: float, rule: str, draw: int = 0
-) -> Any:
-    flags = find_flags(book, price, volume, {}, sample_seed=draw, is_strict=rule == TRADE_REDUCTION)
-    return {(flag.participant, flag.kind) for flag in flags if flag.kind in MPC_KINDS}
+def before_clearing(mpc: CleartextEngine, batch: Any, book: OrderBook) -> Any:
+    return mpc.run(screen_orders(mpc, batch, book.groups, DEFAULT_RULES, Fraction(0)))
 
 
 def told_kinds(book: OrderBook, done: RoundOutput) -> Any:
-    return {(book.names[owner], kind) for owner, kinds in done.flags.items() for kind in kinds}
+    return {(book.names[book.groups.group_owners[group]], kind) for group, kind in done.flags}
 
 
 ORDERS = st.lists(
@@ -97,14 +97,13 @@ def test_flags_and_caps_of_any_orders_equal_those_in_the_clear(
     ticks, weights = book.prices.astype(np.int64), np.ones(len(orders), np.int64)
     layout = order_layout(2**17 - 1, 2)
     batch = cleartext_batch(mpc, layout, encode_orders(layout, ticks, book.fixed_point_quantities))
-    before: Any = mpc.run(screen_orders(mpc, batch, book.groups))
+    before = before_clearing(mpc, batch, book)
     counted: Any = mpc.run(mpc.open(before.batch.rows("digit 0").sum(16)))
     assert counted == cap_fixed_point(book).tolist()
     done: Any = mpc.run(on_shares(mpc, book, rule, weights, batch))
     effective = cap_fixed_point(book)
     cleared = compute_clearing(done.price, ticks, effective, book.is_buy)
-    price = float(cleared.price) if cleared.volume else None
-    assert told_kinds(book, done) == clear_kinds(book, price, cleared.volume * STEP, rule)
+    assert told_kinds(book, done) == expected_flags(book, done.price)
     awards = [
         int.from_bytes(done.padded_allocations[16 * k :][:16], "little") for k in range(len(orders))
     ]
@@ -131,10 +130,10 @@ def test_borderline_outliers_are_the_same_on_shares(
     batch = cleartext_batch(
         mpc, layout, encode_orders(layout, np.full(len(sizes), 5), book.fixed_point_quantities)
     )
-    before: Any = mpc.run(screen_orders(mpc, batch, book.groups))
-    common = compute_profile(sizes, 0, 1)
+    before = before_clearing(mpc, batch, book)
+    common = compute_profile(sizes, 0, 1, SHARE)
     right = {k for k, size in enumerate(sizes) if common.is_outlier(size)}
-    flagged = {k for k, kinds in before.flags.items() if "spoof" in kinds}
+    flagged = {k for k, kind in before.flags if kind == "spoof"}
     assert flagged == right - ({len(steps)} if proof > 0 else set())
 
 
@@ -154,9 +153,50 @@ def test_withholding_is_less_than_half_of_what_a_seller_can_supply(
             mpc, layout, encode_orders(layout, ticks, book.fixed_point_quantities)
         )
         done: Any = mpc.run(on_shares(mpc, book, rule, weights, batch))
-        assert {kind for name, kind in told_kinds(book, done) if name == "p99"} == expected
-        price = float(done.price.price)
-        assert told_kinds(book, done) == clear_kinds(book, price, done.price.volume * STEP, rule)
+        own = {kind for name, kind in told_kinds(book, done) if name == "p99"}
+        assert own - {"outlier", "conduct-impact"} == expected
+        assert told_kinds(book, done) == expected_flags(book, done.price)
+
+
+def clustered_book(rng: np.random.Generator) -> list[tuple[int, bool, int, int, int]]:
+    """Return few orders with round quantities and gaps between prices, which produce ties."""
+    orders = [
+        (k, True, int(rng.choice([90, 150, 150, 151, 250])), int(rng.integers(1, 3)), -1)
+        for k in range(rng.integers(1, 9))
+    ]
+    asks = [20, 20, 20, 21, 22, 30] if rng.random() < 0.7 else [20]
+    for owner in range(20, 20 + rng.integers(4, 9)):
+        is_high = rng.random() < 0.3
+        for _ in range(rng.choice([1, 1, 1, 2, 3, 5])):
+            tick = rng.choice([20, 60, 100, 140, 143] if is_high else asks)
+            orders.append((owner, False, int(tick), int(rng.choice([0, 1, 1, 1, 2])), -1))
+    return orders
+
+
+@pytest.mark.parametrize("rule", [UNIFORM_PRICE, TRADE_REDUCTION])
+def test_price_flags_equal_the_oracle_with_bid_curves_ties_and_negative_prices(rule: str) -> None:
+    rng, mpc, layout = np.random.default_rng(0), CleartextEngine(), order_layout(3, 2)
+    kinds = []
+    for _ in range(sweep_size(60, 1500)):
+        orders, origin = clustered_book(rng), int(rng.choice([0, 0, -20, -200, 100, 10**9]))
+        ticks = np.array([order[2] for order in orders])
+        book = book_of([(*order[:2], order[2] + origin, *order[3:]) for order in orders])
+        inputs = encode_orders(layout, ticks, book.fixed_point_quantities)
+        batch, weights = cleartext_batch(mpc, layout, inputs), np.ones(len(ticks), np.int64)
+        program = on_shares(mpc, book, rule, weights, batch, price_origin=Fraction(origin))
+        done: Any = mpc.run(program)
+        assert told_kinds(book, done) == expected_flags(book, done.price, origin=origin), orders
+        kinds += [kind for _, kind in done.flags]
+    assert min(kinds.count("outlier"), kinds.count("conduct-impact")) >= 3
+
+
+def test_a_sample_of_prices_finds_the_clear_outliers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(flag_prices, "PRICE_SAMPLE_SIZE", 40)
+    book = book_of([*neighbours(200, 3), (1000, True, 4000, 99, -1), (1001, False, 900, 99, -1)])
+    layout, mpc = order_layout(511, 3), CleartextEngine()
+    inputs = encode_orders(layout, book.prices.astype(np.int64), book.fixed_point_quantities)
+    before = before_clearing(mpc, cleartext_batch(mpc, layout, inputs), book)
+    assert told_kinds(book, before) == {("p1000", "outlier"), ("p1001", "outlier")}
 
 
 def neighbours(count: int, seed: int) -> list[tuple[int, bool, int, int, int]]:
@@ -191,33 +231,36 @@ def test_a_committee_flags_labelled_manipulations_and_opens_nothing_more(count: 
 
         def listened(x: Any) -> Any:
             values = yield from plainly(x)
-            openings.append(values)
+            if mpc.me == 1:
+                openings.append(values)
             return values
 
         mpc.open = listened  # type: ignore[method-assign]
-        return (yield from screen_and_clear(mpc, batch, book.groups, weights, UNIFORM_PRICE))
+        return (yield from on_shares(mpc, book, UNIFORM_PRICE, weights, batch))
 
     names = [str(k) for k in range(len(ticks))]
     inputs = encode_orders(layout, ticks, book.fixed_point_quantities)
     done = bulk_round(b"t", layout, names, inputs, program, seed=4)
     output: RoundOutput = done.result
     assert set(openings[0]) == {0, 1}, "flags before clearing"
-    assert all(0 <= digit <= 16 for opened in openings[3:] for digit in opened), (
-        "digits of the price"
-    )
-    flags = {(name, kind) for name, kind in told_kinds(book, output) if kind != "pivotal"}
+    numbers = [opened for opened in openings if not set(opened) <= {0, 1}]
+    ends = (output.price.low, output.price.high)
+    digits = [[tick // 16 for tick in ends], [tick % 16 for tick in ends]]
+    assert numbers == [*digits, [output.price.volume]], "nothing else but bits"
+    kinds = {order[5] for order in LABELLED}
+    flags = {(name, kind) for name, kind in told_kinds(book, output) if kind in kinds}
     assert flags == {(f"p{order[0]}", order[5]) for order in LABELLED}
     effective = cap_fixed_point(book, output.sample_seed)
     assert effective[count] < book.fixed_point_quantities[count] / 10, (
         "the spoof is bound in the same round"
     )
-    cleared = compute_clearing(output.price, ticks, effective, book.is_buy)
-    price = float(cleared.price)
-    right = clear_kinds(book, price, cleared.volume * STEP, UNIFORM_PRICE, output.sample_seed)
-    assert told_kinds(book, output) == right
+    assert told_kinds(book, output) == expected_flags(book, output.price, output.sample_seed)
 
 
 def test_the_sample_does_not_depend_on_quantities() -> None:
+    def sample_participants(count: int, seed: int, side: int) -> Any:
+        return sample_positions(count, SAMPLE_SIZE, seed, side)
+
     chosen = sample_participants(1000, 77, 1)
     assert len(set(chosen.tolist())) == SAMPLE_SIZE
     assert chosen.tolist() == sorted(chosen.tolist())
@@ -232,7 +275,7 @@ def test_the_size_profile_is_the_median_and_the_median_deviation_of_logarithms(
     sizes: list[int],
 ) -> None:
     """The integer rule agrees with floating point if all sizes are within the classes."""
-    profile = compute_profile(sizes, 0, 1)
+    profile = compute_profile(sizes, 0, 1, SHARE)
     mean = sum(sizes) / len(sizes)
     if not mean or min(sizes) < mean * 2**-11.5:
         return
@@ -245,9 +288,9 @@ def test_the_size_profile_is_the_median_and_the_median_deviation_of_logarithms(
     limit = max(3.5 * max(1.4826 * away / 4 * np.log(2), 0.25), 0)
     for size in sizes:
         distance = np.log(size / mean) - middle / 4 * np.log(2)
-        is_large = size / sum(sizes) > market_share_limit(len(sizes))
+        is_large = size / sum(sizes) > market_share_limit(len(sizes), SHARE)
         if profile.is_outlier(size):
-            assert size / sum(sizes) >= market_share_limit(len(sizes)) * (1 - 1e-3)
+            assert size / sum(sizes) >= market_share_limit(len(sizes), SHARE) * (1 - 1e-3)
             assert distance > limit - 3.5 * 1.4826 * 1.6 * np.log(2) / 4 - 0.5
         elif is_large and size > sum(sizes) * 0.02 * (1 + 1e-3):
             assert distance < limit + 3.5 * 1.4826 * 1.6 * np.log(2) / 4 + 0.5
@@ -255,11 +298,10 @@ def test_the_size_profile_is_the_median_and_the_median_deviation_of_logarithms(
 
 def test_the_cap_is_twice_the_median_participant_within_one_class() -> None:
     sizes = [1_000_000] * 59 + [40_000_000]
-    profile = compute_profile(sizes, 0, 0)
+    profile = compute_profile(sizes, 0, 0, SHARE)
     assert profile.is_outlier(40_000_000)
     assert not profile.is_outlier(1_000_000)
     assert 2e6 / 2**0.13 <= profile.cap <= 2e6 * 2**0.13
-    assert profile.cap == compute_cap(sum(sizes), profile.median_class, len(sizes))
     assert len(sizes) >= CAP_BIDDERS_MIN
 
 

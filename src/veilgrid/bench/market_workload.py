@@ -31,8 +31,8 @@ from veilgrid.analytics.market.auction import (
     encode_orders,
     order_layout,
 )
-from veilgrid.analytics.market.flag_orders_mpc import OrderGroups
-from veilgrid.analytics.market.program import screen_and_clear
+from veilgrid.analytics.market.order_groups import OrderGroups
+from veilgrid.analytics.market.program import AuctionRound
 from veilgrid.analytics.market.warm_up import warm_up_rounds
 from veilgrid.machine import NodeId
 from veilgrid.mpc import Party, Program
@@ -120,14 +120,17 @@ def compute_result(
 ) -> MpcCoroutine[list[Any]]:
     """Return the public result of a round, which is the same on shares and in cleartext."""
     if workload.kind == "market":
-        weights = np.ones(workload.count, np.int64)
-        output = yield from screen_and_clear(
-            mpc, batch, generate_groups(workload.count), weights, UNIFORM_PRICE
+        round_ = AuctionRound(
+            layout=batch.layout,
+            groups=generate_groups(workload.count),
+            weights=np.ones(workload.count, np.int64),
+            rule=UNIFORM_PRICE,
         )
+        output = yield from round_.clear(mpc, batch)
         unpadded = hashlib.sha256(
             _without_pads(mpc, workload, output.padded_allocations)
         ).hexdigest()
-        flags = [f"{owner} {' '.join(kinds)}" for owner, kinds in sorted(output.flags.items())]
+        flags = [f"{group} {kind}" for group, kind in sorted(output.flags)]
         return [output.price.low, output.price.high, output.price.volume, flags, unpadded]
     if workload.kind == "prices":
         _, _, is_buy = generate_orders(workload.count)

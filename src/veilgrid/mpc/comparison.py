@@ -186,22 +186,43 @@ def order_statistics(
         all(1 <= rank <= total for rank in ranks), "every rank is between 1 and the total count"
     )
     planes = yield from mpc.decompose(x, bits)
-    active = mpc.constant([1] * (count * len(ranks)))
-    remaining_ranks = mpc.constant(ranks)
+    shared_weights = mpc.constant(weights or [1] * count).tile(len(ranks))
+    return (yield from select_by_rank(mpc, planes, shared_weights, mpc.constant(ranks), total))
+
+
+def select_by_rank(
+    mpc: Mpc, planes: Sequence[Shares], weights: Shares, ranks: Shares, total_max: int
+) -> MpcCoroutine[Shares]:
+    """Return, for each secret rank, the smallest element up to which secret weights add up to it.
+
+    Parameters
+    ----------
+    mpc
+        The MPC engine, or its cleartext counterpart.
+    planes : (bit,) of (element,)
+        The bits of the elements, lowest first, from ``mpc.decompose``.
+    weights : (rank * element,), >= 0
+        The weight of each element in each search.
+    ranks : (rank,)
+        Each is between 1 and the total weight of its search.
+    total_max
+        A bound on that total.
+    """
+    count = len(planes[0])
+    active = weights
+    remaining_ranks = ranks.with_bound(total_max)
     selected = mpc.constant([0] * len(ranks))
-    for position in range(bits - 1, -1, -1):
-        bit = planes[position].tile(len(ranks))
-        ones = yield from mpc.multiply(active, bit)
-        zeros = (active - ones).with_bound(1)
-        counted = zeros if weights is None else zeros * (weights * len(ranks))
-        below = counted.sum(count).with_bound(total)
-        # The result's bit is one if fewer elements than the rank have a zero here.
+    for position in range(len(planes) - 1, -1, -1):
+        ones = yield from mpc.multiply(active, planes[position].tile(len(ranks)))
+        zeros = (active - ones).with_bound(weights.bound)
+        below = zeros.sum(count).with_bound(total_max)
+        # The result's bit is one if less weight than the rank has a zero here.
         result_bit = yield from mpc.is_negative(below - remaining_ranks)
         repeated_bit = result_bit.repeat(count)
         products = yield from mpc.multiply(
             concatenate([repeated_bit, result_bit]), concatenate([ones - zeros, below])
         )
-        active = (zeros + products[: len(repeated_bit)]).with_bound(1)
-        remaining_ranks = (remaining_ranks - products[len(repeated_bit) :]).with_bound(total)
+        active = (zeros + products[: len(repeated_bit)]).with_bound(weights.bound)
+        remaining_ranks = (remaining_ranks - products[len(repeated_bit) :]).with_bound(total_max)
         selected = selected + result_bit * 2**position
-    return selected.with_bound(2**bits - 1)
+    return selected.with_bound(2 ** len(planes) - 1)

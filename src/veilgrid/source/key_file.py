@@ -107,6 +107,10 @@ class KeyFile:
         """Return the keys that the parties of a scope have acknowledged, if any."""
         return self._registered.get(scope)
 
+    def all_master_seeds(self) -> list[dict[tuple[int, ...], bytes]]:
+        """Return the master seeds of every registration, including outdated ones."""
+        return [dict(keys.master_seeds) for keys in self._registered.values()]
+
     def register(self, keys: RegisteredKeys) -> None:
         """Persist keys that the parties have acknowledged."""
         self._registered[keys.scope] = keys

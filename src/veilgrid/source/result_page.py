@@ -5,8 +5,8 @@ fields and each page's digest. A source receives the summary and the pages for i
 hash of its message.
 
 The per-source entries of a result are ``rejected`` (readings that did not count), ``renewed``
-(hashes of the messages that were newly accepted), ``awards`` (masked traded quantities) and
-``standings`` (reputations).
+(hashes of the messages that were newly accepted), ``standings`` (reputations) and, in a market,
+``awards`` (masked traded quantities), ``prices``, ``next_weights`` and ``trade_digests``.
 """
 
 import hashlib
@@ -21,7 +21,10 @@ SUMMARY_DOMAIN: Final = "committee/1/summary"
 ENTRIES_MAX: Final = 128
 """A result with at most this many per-source entries is sent in full."""
 
-_PER_SOURCE_KEYS: Final = ("rejected", "renewed", "awards", "standings")
+_PER_SOURCE_KEYS: Final = (
+    *("rejected", "renewed", "standings"),
+    *("awards", "prices", "next_weights", "trade_digests"),
+)
 
 
 def page_of(key: str, count: int) -> int:

@@ -4,6 +4,7 @@ The JSON key ``remarks`` holds the warnings about the input.
 """
 
 from collections.abc import Sequence
+from dataclasses import replace
 from os import PathLike
 from pathlib import Path
 from typing import Any, Final
@@ -13,10 +14,11 @@ from veilgrid.analytics.api.observer import Observer
 from veilgrid.analytics.api.results import MarketResult, MarketUnits
 from veilgrid.analytics.inputs.orders import read_orders, read_transfers
 from veilgrid.analytics.inputs.table import ORDERS_MAX, TableInput, TableLike, open_table
-from veilgrid.analytics.market.flag_orders_cleartext import flag_payment_cycles
+from veilgrid.analytics.market.flag_reasons import flag_payment_cycles
 from veilgrid.analytics.market.orders import Orders
 from veilgrid.analytics.market.run import clear_round, flags_to_json
 from veilgrid.analytics.market.run_series import clear_rounds
+from veilgrid.analytics.market.screening_rules import DEFAULT_RULES, ScreeningRules
 from veilgrid.analytics.market.store import MarketHistory
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.folders import open_scenario
@@ -34,6 +36,11 @@ def clear_market(
     scenario: Scenario | str | PathLike[str] | None = None,
     interval: int = 0,
     transfers: "TableLike | None" = None,
+    price_score: float | None = None,
+    size_share: float | None = None,
+    penalty: float | None = None,
+    mild_penalty: float | None = None,
+    recovery: float | None = None,
     seed: int | None = None,
     observer: Observer | None = None,
 ) -> MarketResult:
@@ -61,6 +68,12 @@ def clear_market(
         round. Orders then need a ``bus``, and quantities are in MW.
     transfers
         A table of side payments (``payer``, ``payee``, ``amount``) to screen for payment cycles.
+    price_score, size_share
+        The robust z-score above which a price is an outlier (default 6), and the share of its side
+        up to which a participant is never oversized (0.02).
+    penalty, mild_penalty, recovery
+        The factors on a weight after a serious flag (default 0.1), after another flag (0.5), and
+        after a round without a penalty (1.2).
     seed
         Makes the run reproducible. A seeded run is not private.
     observer
@@ -74,7 +87,15 @@ def clear_market(
         The parties ended without a result.
     """
     observer = observer or Observer()
-    if errors := check_choice("--rule", rule, RULES) + check_seed(seed):
+    screening, errors = _build_rules(
+        price_score=price_score,
+        size_share=size_share,
+        penalty=penalty,
+        mild_penalty=mild_penalty,
+        recovery=recovery,
+    )
+    errors += check_choice("--rule", rule, RULES) + check_seed(seed)
+    if errors:
         raise InputError(errors)
     if isinstance(bids, Sequence) and not isinstance(bids, str):
         sources = [
@@ -97,11 +118,13 @@ def clear_market(
     def clear_next(orders: Orders, index: int) -> dict[str, Any]:
         round_seed = None if seed is None else int(seed) + index
         if network is None:
-            report = clear_round(orders, rule, round_seed, observer.progress)
+            report = clear_round(orders, rule, round_seed, observer.progress, screening)
         else:
             from veilgrid.analytics.market.network_check import clear_on_network
 
-            report = clear_on_network(orders, network, interval + index, rule, round_seed)
+            report = clear_on_network(
+                orders, network, interval + index, rule, round_seed, screening
+            )
         if index == len(books) - 1:
             report["flags"] += flags_to_json(flag_payment_cycles(payments))
         return report
@@ -110,7 +133,7 @@ def clear_market(
         report = clear_next(books[0][1], 0)
     else:
         with MarketHistory(":memory:" if history is None else Path(history)) as store:
-            report = clear_rounds(books, store, clear_next)
+            report = clear_rounds(books, store, clear_next, screening)
     rounds = tuple(
         MarketResult.from_report(entry, units=MarketUnits(**units))
         for entry in report.get("rounds", ())
@@ -118,6 +141,15 @@ def clear_market(
     return MarketResult.from_report(
         report | {"remarks": warning_texts, "units": units}, rounds=rounds, plot_data=books[-1][1]
     )
+
+
+def _build_rules(**parameters: float | None) -> tuple[ScreeningRules, list[Finding]]:
+    """Return the screening rules with the parameters that are given, and their errors."""
+    given = {name: value for name, value in parameters.items() if value is not None}
+    rules = replace(DEFAULT_RULES, **given)
+    return rules, [
+        Finding(f"--{name.replace('_', '-')}", problem) for name, problem in rules.find_errors()
+    ]
 
 
 def _read_rounds(

@@ -446,6 +446,8 @@ class MarketResult(QueryResult):
         Gains from trade at the participants' limit prices, and the largest possible gains.
     surplus
         The sum of all payments, which is zero because the market is budget-balanced.
+    parties, degree
+        The number of MPC parties, and how many of them may collude.
     price_low, price_high, tick
         The range of prices that clear a single round, and the price resolution.
     rounds
@@ -468,6 +470,8 @@ class MarketResult(QueryResult):
     surplus: float
     bidders: int
     units: MarketUnits
+    parties: int
+    degree: int
     price_low: float | None = None
     price_high: float | None = None
     tick: float | None = None

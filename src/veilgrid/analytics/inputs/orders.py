@@ -15,8 +15,9 @@ from veilgrid.analytics.inputs.table import (
     parse_table,
     raise_errors,
 )
-from veilgrid.analytics.market.flag_orders_cleartext import OrderBook
-from veilgrid.analytics.market.orders import WEIGHT_SCALE, Orders
+from veilgrid.analytics.market.order_book import OrderBook
+from veilgrid.analytics.market.orders import Orders
+from veilgrid.analytics.market.screening_rules import WEIGHT_SCALE
 from veilgrid.errors import Finding
 from veilgrid.tables.reader import (
     Diagnostics,

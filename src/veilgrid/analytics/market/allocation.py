@@ -124,6 +124,23 @@ def _serve_in_full(inframarginal: Shares) -> MpcCoroutine[Shares]:
     return inframarginal * ALLOCATION_SCALE
 
 
+def round_allocations(
+    mpc: Mpc, allocations: Shares, eligible: Shares, volume: int, is_buy: Mask
+) -> MpcCoroutine[Shares]:
+    """Return trades in whole weighted units, such that each side adds up to the volume exactly.
+
+    The scaled ``allocations`` are rounded down. The few units that a side then lacks go to its
+    first orders that are not served in full.
+    """
+    whole = yield from mpc.truncate(allocations, ALLOCATION_SCALE.bit_length() - 1)
+    whole = whole.with_bound(eligible.bound)
+    bought, sold = _side_totals(whole, is_buy)
+    missing = _select_by_side(volume - bought, volume - sold, is_buy).with_bound(volume)
+    room = (eligible - whole).with_bound(eligible.bound)
+    extra = yield from _fill_in_order(mpc, room, missing, is_buy)
+    return (whole + extra).with_bound(eligible.bound)
+
+
 def unscale_allocation(scaled_allocation: int) -> int:
     """Convert an allocation that its owner has opened to weighted fixed-point units."""
     return scaled_allocation // ALLOCATION_SCALE
@@ -198,24 +215,22 @@ def _serve_in_order(
     mpc: Mpc, inframarginal: Shares, volume: Shares, is_buy: Mask
 ) -> MpcCoroutine[Shares]:
     """Serve each side in row order, up to the volume of the shorter side."""
-    rows = [np.flatnonzero(is_buy), np.flatnonzero(~is_buy)]
-    quantities = concatenate([inframarginal[side_rows] for side_rows in rows if side_rows.size])
-    cumulative_before = concatenate(
-        [
-            mpc.wrap(
-                prefix_sums(inframarginal[side_rows].data), inframarginal.bound * len(side_rows)
-            )
-            - inframarginal[side_rows]
-            for side_rows in rows
-            if side_rows.size
-        ]
-    )
-    remaining = volume.repeat(len(quantities)) - cumulative_before
+    served = yield from _fill_in_order(mpc, inframarginal, volume.repeat(len(is_buy)), is_buy)
+    return served * ALLOCATION_SCALE
+
+
+def _fill_in_order(
+    mpc: Mpc, quantities: Shares, side_totals: Shares, is_buy: Mask
+) -> MpcCoroutine[Shares]:
+    """Distribute a total over each side's quantities in row order; all arguments are (order,)."""
+    cumulative = np.zeros_like(quantities.data)
+    for rows in (np.flatnonzero(is_buy), np.flatnonzero(~is_buy)):
+        if rows.size:
+            cumulative[rows] = prefix_sums(quantities[rows].data)
+    before = mpc.wrap(cumulative, quantities.bound * len(quantities)) - quantities
     zeros = mpc.constant([0] * len(quantities))
-    clipped = yield from clip(mpc, remaining, zeros, quantities)
-    original_order = np.argsort(np.concatenate(rows), kind="stable")
-    allocations: Shares = clipped.with_bound(inframarginal.bound)[original_order] * ALLOCATION_SCALE
-    return allocations
+    clipped = yield from clip(mpc, side_totals - before, zeros, quantities)
+    return clipped.with_bound(quantities.bound)
 
 
 def _ration(

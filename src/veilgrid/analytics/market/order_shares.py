@@ -108,6 +108,12 @@ def is_negative_in_chunks(mpc: Mpc, values: Shares) -> MpcCoroutine[Shares]:
     return concatenate(bits)
 
 
+def split_shares(x: Shares, sizes: Sequence[int]) -> list[Shares]:
+    """Cut a vector into consecutive parts of these sizes."""
+    ends = np.cumsum(sizes)
+    return [x[end - size : end] for end, size in zip(ends, sizes, strict=True)]
+
+
 def select_orders(batch: BulkBatch, rows: Integers) -> BulkBatch:
     """Return the batch of some distinct orders, with their shares stored."""
     if not isinstance(batch.data, BlockwiseShares):

@@ -10,11 +10,7 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.analytics.market.flag_orders_cleartext import (
-    DEFAULT_QUANTITY_UNIT,
-    OrderBook,
-    cap_quantities,
-)
+from veilgrid.analytics.market.order_book import DEFAULT_QUANTITY_UNIT, OrderBook, cap_quantities
 from veilgrid.mpc.inputs.layout import Integers
 
 TICKS_MAX: Final = 2**50
@@ -26,8 +22,6 @@ HEADROOM: Final = 16
 
 ORDERS_AT_FULL_RESOLUTION: Final = 256
 """Number of orders above which the resolution is reduced to keep sums comparable."""
-WEIGHT_SCALE: Final = 1000
-"""The integer that represents a weight of one."""
 DECIMALS_MAX: Final = 9
 QUANTITY_DECIMALS: Final = 6
 
@@ -39,7 +33,7 @@ class Orders:
     Attributes
     ----------
     weights : (order,)
-        The fraction of each quantity that counts, times :data:`WEIGHT_SCALE`.
+        The fraction of each quantity that counts, times ``WEIGHT_SCALE``.
     skipped
         The participant or row number, and the reason, for each skipped row.
     """

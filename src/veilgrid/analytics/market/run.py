@@ -1,7 +1,7 @@
 """Clear one market round on a local committee and build its JSON object."""
 
 import gc
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from fractions import Fraction
 from typing import Any
 
@@ -9,11 +9,9 @@ import numpy as np
 
 from veilgrid.analytics.market.allocation import ALLOCATION_SCALE, unscale_allocation
 from veilgrid.analytics.market.auction import (
-    TRADE_REDUCTION,
     Clearing,
-    Mask,
+    ClearingPrice,
     allocate,
-    clear,
     compute_clearing,
     compute_payments,
     default_rule,
@@ -22,29 +20,23 @@ from veilgrid.analytics.market.auction import (
     max_welfare,
     order_layout,
 )
-from veilgrid.analytics.market.counterfactual_price import SupplyDemandCurves
-from veilgrid.analytics.market.flag_orders_cleartext import (
-    MPC_KINDS,
-    Flag,
-    OrderBook,
-    cap_fixed_point,
-    find_flags,
-    find_high_sellers,
-)
+from veilgrid.analytics.market.flag_reasons import Flag, FlagExplainer
+from veilgrid.analytics.market.order_book import OrderBook, cap_fixed_point
 from veilgrid.analytics.market.order_shares import CHUNK
-from veilgrid.analytics.market.orders import WEIGHT_SCALE, Orders, QuantisedOrders, quantise_orders
-from veilgrid.analytics.market.program import OrderBookRound, RoundOutput
+from veilgrid.analytics.market.orders import Orders, QuantisedOrders, quantise_orders
+from veilgrid.analytics.market.program import AuctionRound, RoundOutput
+from veilgrid.analytics.market.screening_rules import DEFAULT_RULES, WEIGHT_SCALE, ScreeningRules
+from veilgrid.analytics.market.zones import NetworkTerms, ZonalOutcome, assign_zones
 from veilgrid.errors import invariant
-from veilgrid.mpc.cleartext import CleartextEngine
-from veilgrid.mpc.inputs.batch import ProgressCallback, cleartext_batch, no_progress
+from veilgrid.mpc.inputs.batch import ProgressCallback, no_progress
 from veilgrid.mpc.inputs.layout import Integers
 from veilgrid.mpc.inputs.private_output import read_each
-from veilgrid.mpc.session.run_local_batch import bulk_round
+from veilgrid.mpc.session.run_local_batch import DEGREE, PARTY_COUNT, bulk_round
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class MarketRound:
-    """A cleared set of orders.
+class ClearedZone:
+    """The clearing of the whole market or of one zone. Its arrays are zero for other orders.
 
     Attributes
     ----------
@@ -52,110 +44,128 @@ class MarketRound:
         The exact allocation; both sides have the same sum.
     effective : (order,), weighted fixed-point units
         The quantities after caps and weights.
-    rejected
-        The reason for each rejected row.
-    flags
-        The committee's flags by participant index; None if it did not screen the orders.
-    sample_seed
-        The seed of the sample of participants from which the median size was estimated.
-    opened : (order,), weighted fixed-point units
-        The quantity that each order's owner opened; None for a cleartext run.
     """
 
     clearing: Clearing
     traded: Integers
     effective: Integers
-    rejected: dict[str, str]
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class MarketRound:
+    """A cleared table of orders.
+
+    Attributes
+    ----------
+    zones
+        The clearing of each zone that has orders; without a cut, zone 0 is the whole market.
+    opened : (order,), weighted fixed-point units
+        The quantity that each order's owner opened.
+    rejected
+        The reason for each rejected row.
+    network
+        The outcome of the network check, if there was one.
+    """
+
+    zones: dict[int, ClearedZone]
+    opened: Integers
+    flags: list[Flag] = field(default_factory=list)
+    rejected: dict[str, str] = field(default_factory=dict)
+    network: ZonalOutcome | None = None
     seconds: float = 0.0
     byte_count: int = 0
-    flags: dict[int, tuple[str, ...]] | None = None
-    sample_seed: int = 0
-    opened: Integers | None = None
+
+    @property
+    def traded(self) -> Integers:
+        """The exact allocation of all zones, even if it is withheld: (order,)."""
+        return np.asarray(np.sum([zone.traded for zone in self.zones.values()], axis=0), np.int64)
 
 
 def clear_orders(
     quantised: QuantisedOrders,
-    is_buy: Mask,
     weights: Integers,
     rule: str,
     seed: int | None,
     *,
-    in_cleartext: bool = False,
-    screens_orders: bool = True,
+    screening: ScreeningRules = DEFAULT_RULES,
+    network: NetworkTerms | None = None,
     progress: ProgressCallback = no_progress,
 ) -> MarketRound:
-    """Clear the orders on a committee, or in cleartext if ``in_cleartext`` is set.
-
-    If ``screens_orders`` is false, no flags or caps are computed and the quantities count in full.
-    """
-    multipliers = _multipliers(weights)
-    if in_cleartext:
-        return _clear_in_cleartext(quantised, is_buy, multipliers, rule)
-    digits = digit_count(int(quantised.ticks.max(initial=0)) + 1)
-    bits = max(int(quantised.quantities.max(initial=0)).bit_length(), 1)
-    layout = order_layout(2**bits - 1, digits)
-    names = [str(row) for row in range(len(is_buy))]
-    round_ = OrderBookRound(
+    """Clear the orders on a committee, and check the trades that it reveals against the table."""
+    book = quantised.book
+    if not quantised.quantities.any():
+        empty = np.zeros(len(quantised.ticks), np.int64)
+        return MarketRound(
+            {0: ClearedZone(Clearing(rule, 0, 0, 0, 0, 0, 0, 0), empty, empty)}, empty
+        )
+    digits = digit_count(int(quantised.ticks.max()) + 1)
+    layout = order_layout(2 ** int(quantised.quantities.max()).bit_length() - 1, digits)
+    weight_scale = choose_weight_scale(weights)
+    round_ = AuctionRound(
         layout=layout,
-        groups=quantised.book.groups,
-        weights=multipliers,
+        groups=book.groups,
+        weights=weights * weight_scale // WEIGHT_SCALE,
+        weight_scale=weight_scale,
         rule=rule,
-        weight_scale=1 if multipliers is not weights else WEIGHT_SCALE,
-        screens_orders=screens_orders,
+        screening=screening,
+        price_origin=quantised.lowest_price / quantised.tick,
+        network=network,
     )
 
     def inputs(rows: Integers) -> Integers:
         return encode_orders(layout, quantised.ticks[rows], quantised.quantities[rows])
 
-    run = bulk_round(
-        b"market", layout, names, inputs, round_.evaluate, seed=seed, progress=progress
-    )
+    names = [str(row) for row in range(len(weights))]
+    run = bulk_round(b"market", layout, names, inputs, round_.clear, seed=seed, progress=progress)
     if len(names) > CHUNK:
         gc.collect()  # The parties form reference cycles, which hold all submitted messages.
     output: RoundOutput = run.party_results[0]
-    capped = (
-        cap_fixed_point(quantised.book, output.sample_seed)
-        if screens_orders
-        else quantised.quantities.copy()
-    )
-    for name in run.flags:
-        capped[int(name)] = 0
-    effective = capped * multipliers
+    effective = cap_fixed_point(book, output.sample_seed, screening) * round_.weights
+    effective[[int(name) for name in run.flags]] = 0
     padded = [entry.padded_allocations for entry in run.party_results]
     scaled_allocations = read_each(padded, run.pads, run.degree)
-    opened = np.array([unscale_allocation(entry) for entry in scaled_allocations], np.int64)
-    clearing = compute_clearing(output.price, quantised.ticks, effective, is_buy)
-    traded = allocate(clearing, quantised.ticks, effective, is_buy)
-    invariant(
-        bool((np.abs(traded - opened) <= 1 + effective // ALLOCATION_SCALE).all()),
-        "each opened allocation matches the cleartext one up to rounding",
-    )
-    return MarketRound(
-        clearing,
-        traded,
-        effective,
+    outcome = MarketRound(
+        _allocate_zones(quantised, effective, output, network),
+        np.array([unscale_allocation(entry) for entry in scaled_allocations], np.int64),
+        FlagExplainer(quantised, effective, rule, output.price.price).explain(output.flags),
         run.flags,
+        output.network,
         run.seconds,
         run.bytes_sent,
-        output.flags if screens_orders else None,
-        output.sample_seed,
-        opened,
     )
+    expected = 0 if output.network and output.network.is_withheld else outcome.traded
+    invariant(
+        bool((np.abs(expected - outcome.opened) <= 1 + effective // ALLOCATION_SCALE).all()),
+        "each opened allocation matches the cleartext one up to rounding",
+    )
+    return outcome
 
 
-def _clear_in_cleartext(
-    quantised: QuantisedOrders, is_buy: Mask, multipliers: Integers, rule: str
-) -> MarketRound:
-    capped = cap_fixed_point(quantised.book)
-    digits = digit_count(int(quantised.ticks.max(initial=0)) + 1)
-    layout = order_layout(2 ** max(int(capped.max(initial=0)).bit_length(), 1) - 1, digits)
-    mpc = CleartextEngine()
-    batch = cleartext_batch(mpc, layout, encode_orders(layout, quantised.ticks, capped))
-    clearing: Any = mpc.run(clear(mpc, batch, is_buy, multipliers, rule))
-    effective = capped * multipliers
-    return MarketRound(
-        clearing, allocate(clearing, quantised.ticks, effective, is_buy), effective, {}
-    )
+def _allocate_zones(
+    quantised: QuantisedOrders,
+    effective: Integers,
+    output: RoundOutput,
+    network: NetworkTerms | None,
+) -> dict[int, ClearedZone]:
+    """Return the exact allocation at the prices that the committee has revealed."""
+    ticks, is_buy = quantised.ticks, quantised.book.is_buy
+
+    def allocate_zone(price: ClearingPrice, quantities: Integers) -> ClearedZone:
+        clearing = compute_clearing(price, ticks, quantities, is_buy)
+        return ClearedZone(clearing, allocate(clearing, ticks, quantities, is_buy), quantities)
+
+    if network is None or output.network is None:
+        return {0: allocate_zone(output.price, effective)}
+    zones = assign_zones(network.tree, output.network.cuts)[network.buses]
+    return {
+        zone: allocate_zone(price, np.where(zones == zone, effective, 0))
+        for zone, price in output.network.prices.items()
+    }
+
+
+def choose_weight_scale(weights: Integers) -> int:
+    """Return the multiplier that represents a weight of one; it is 1 if no weight is reduced."""
+    return 1 if (weights == WEIGHT_SCALE).all() else WEIGHT_SCALE
 
 
 def resolve_rule(book: OrderBook, rule: str) -> str:
@@ -172,46 +182,38 @@ def resolve_rule(book: OrderBook, rule: str) -> str:
     return default_rule(len(active[0]), len(active[1]))
 
 
-def _empty_clearing(rule: str) -> Clearing:
-    return Clearing(rule, 0, 0, 0, 0, 0, 0, 0)
-
-
 def clear_round(
     orders: Orders,
     rule: str = "auto",
     seed: int | None = None,
     progress: ProgressCallback = no_progress,
+    screening: ScreeningRules = DEFAULT_RULES,
 ) -> dict[str, Any]:
     """Clear one round and return the JSON object of ``veilgrid market``."""
-    book, quantised = orders.book, quantise_orders(orders)
-    effective_rule = resolve_rule(book, rule)
-    if quantised.quantities.sum() == 0:
-        empty = np.zeros(len(quantised.ticks), np.int64)
-        outcome = MarketRound(_empty_clearing(effective_rule), empty, empty, {})
-    else:
-        outcome = clear_orders(
-            quantised, book.is_buy, orders.weights, effective_rule, seed, progress=progress
-        )
-    return build_market_report(orders, quantised, outcome, effective_rule)
+    quantised = quantise_orders(orders)
+    rule = resolve_rule(orders.book, rule)
+    outcome = clear_orders(
+        quantised, orders.weights, rule, seed, screening=screening, progress=progress
+    )
+    return build_market_report(orders, quantised, outcome, outcome.zones[0])
 
 
 def build_market_report(
-    orders: Orders, quantised: QuantisedOrders, outcome: MarketRound, rule: str
+    orders: Orders, quantised: QuantisedOrders, outcome: MarketRound, zone: ClearedZone
 ) -> dict[str, Any]:
-    """Build the JSON object of a round from the cleartext orders and the outcome."""
+    """Build the JSON object of a round, with the trades of one of its zones."""
     book = orders.book
-    weight_scale = 1 if (orders.weights == WEIGHT_SCALE).all() else WEIGHT_SCALE
-    unit = quantised.quantity_unit / weight_scale
-    volume = float(outcome.clearing.volume * unit)
-    exact_price = quantised.price(outcome.clearing.price) if outcome.clearing.volume else None
+    unit = quantised.quantity_unit / choose_weight_scale(orders.weights)
+    volume = float(zone.clearing.volume * unit)
+    exact_price = quantised.price(zone.clearing.price) if zone.clearing.volume else None
     price = None if exact_price is None else float(exact_price)
     amounts = compute_payments(
-        outcome.traded, book.is_buy, (exact_price or Fraction(0)) * unit * 10**6
+        zone.traded, book.is_buy, (exact_price or Fraction(0)) * unit * 10**6
     )
     signs = np.where(book.is_buy, 1, -1)
     numerators: dict[int, int] = {}  # By denominator, to avoid slow Fraction arithmetic.
     for sign, limit, traded in zip(
-        signs.tolist(), orders.exact_prices, outcome.traded.tolist(), strict=True
+        signs.tolist(), orders.exact_prices, zone.traded.tolist(), strict=True
     ):
         if traded:
             denominator = limit.denominator
@@ -225,10 +227,12 @@ def build_market_report(
         "price": price,
         "volume": volume,
         "welfare": float(welfare),
-        "welfare_optimum": float(_optimal_welfare(orders, quantised, outcome) * unit),
-        "rule": rule,
-        "trades": _list_trades(book, outcome.traded, amounts, unit),
-        "flags": flags_to_json(_collect_flags(orders, quantised, outcome, rule, price, volume)),
+        "welfare_optimum": float(
+            max_welfare(quantised.ticks, zone.effective, book.is_buy) * quantised.tick * unit
+        ),
+        "rule": zone.clearing.rule,
+        "trades": _list_trades(book, zone.traded, amounts, unit),
+        "flags": flags_to_json(outcome.flags),
         "rejected": [
             {"participant": book.participants[int(row)], "reason": reason}
             for row, reason in outcome.rejected.items()
@@ -237,47 +241,16 @@ def build_market_report(
             {"participant": name, "reason": reason, "row": "left out"}
             for name, reason in orders.skipped
         ],
-        "price_low": float(quantised.price(Fraction(outcome.clearing.low))) if volume else None,
-        "price_high": float(quantised.price(Fraction(outcome.clearing.high))) if volume else None,
+        "price_low": float(quantised.price(Fraction(zone.clearing.low))) if volume else None,
+        "price_high": float(quantised.price(Fraction(zone.clearing.high))) if volume else None,
         "surplus": sum(amounts) / 1e6,
         "tick": float(quantised.tick),
         "bidders": len(set(book.participants)),
+        "parties": PARTY_COUNT,
+        "degree": DEGREE,
         "seconds": outcome.seconds,
         "bytes": outcome.byte_count,
     }
-
-
-def _optimal_welfare(orders: Orders, quantised: QuantisedOrders, outcome: MarketRound) -> Fraction:
-    """Return the maximum welfare of the capped and weighted quantities under any rule."""
-    best = max_welfare(quantised.ticks, outcome.effective, orders.book.is_buy)
-    return best * quantised.tick
-
-
-def _collect_flags(
-    orders: Orders,
-    quantised: QuantisedOrders,
-    outcome: MarketRound,
-    rule: str,
-    price: float | None,
-    volume: float,
-) -> list[Flag]:
-    """Return the committee's flags together with those that need the cleartext orders."""
-    book = quantised.book
-    cleartext_flags = find_flags(
-        book,
-        price,
-        volume,
-        _counterfactual_prices(orders, quantised, rule, outcome.sample_seed),
-        sample_seed=outcome.sample_seed,
-        is_strict=rule == TRADE_REDUCTION,
-    )
-    if outcome.flags is None:
-        return cleartext_flags
-    reasons = {(flag.participant, flag.kind): flag.reason for flag in cleartext_flags}
-    raised = [(book.names[owner], kind) for owner, kinds in outcome.flags.items() for kind in kinds]
-    flags = [Flag(*flag, reasons.get(flag, "found by the committee")) for flag in set(raised)]
-    flags += [flag for flag in cleartext_flags if flag.kind not in MPC_KINDS]
-    return sorted(flags, key=lambda flag: (flag.participant, flag.kind))
 
 
 def flags_to_json(flags: list[Flag]) -> list[dict[str, str]]:
@@ -306,31 +279,3 @@ def _list_trades(
         }
         for (name, buys), (quantity, payment) in sums.items()
     ]
-
-
-def _counterfactual_prices(
-    orders: Orders, quantised: QuantisedOrders, rule: str, sample_seed: int
-) -> dict[str, float | None]:
-    """Return the price that would result if each high-priced seller bid the median."""
-    suspects = find_high_sellers(orders.book)
-    if not suspects:
-        return {}
-    book, multipliers = quantised.book, _multipliers(orders.weights)
-    curves = SupplyDemandCurves(
-        quantised.ticks, cap_fixed_point(book, sample_seed) * multipliers, book.is_buy, rule
-    )
-    rows: dict[str, list[int]] = {name: [] for name in suspects}
-    for row in np.flatnonzero(~book.is_buy).tolist():
-        if book.participants[row] in rows:
-            rows[book.participants[row]].append(row)
-    prices: dict[str, float | None] = {}
-    for name, reference in suspects.items():
-        reference_tick = (Fraction(str(reference)) - quantised.lowest_price) / quantised.tick
-        price = curves.counterfactual_price(np.array(rows[name], np.int64), reference_tick)
-        prices[name] = None if price is None else float(quantised.price(price))
-    return prices
-
-
-def _multipliers(weights: Integers) -> Integers:
-    """Return the multipliers for the quantities; all ones if no weight is reduced."""
-    return weights if (weights != WEIGHT_SCALE).any() else np.ones_like(weights)

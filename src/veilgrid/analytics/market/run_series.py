@@ -9,15 +9,18 @@ from typing import Any
 
 import numpy as np
 
-from veilgrid.analytics.market.flag_orders_cleartext import next_weight
-from veilgrid.analytics.market.orders import WEIGHT_SCALE, Orders
+from veilgrid.analytics.market.orders import Orders
+from veilgrid.analytics.market.screening_rules import REJECTED, ScreeningRules, scale_weights
 from veilgrid.analytics.market.store import MarketHistory
 
 ClearRound = Callable[[Orders, int], dict[str, Any]]
 
 
 def clear_rounds(
-    files: Sequence[tuple[str, Orders]], history: MarketHistory, clear: ClearRound
+    files: Sequence[tuple[str, Orders]],
+    history: MarketHistory,
+    clear: ClearRound,
+    rules: ScreeningRules,
 ) -> dict[str, Any]:
     """Clear the rounds in order and return their totals, with each round under ``rounds``.
 
@@ -29,12 +32,14 @@ def clear_rounds(
         Provides the participants' weights from earlier rounds and stores the new ones.
     clear
         Clears one round, given its orders and its index from 0.
+    rules
+        Determine how flags change the weights.
     """
     rounds = []
     for index, (name, orders) in enumerate(files):
         number = history.reserve(name)
         try:
-            rounds.append(_clear_and_record(number, index, name, orders, history, clear))
+            rounds.append(_clear_and_record(number, index, name, orders, history, clear, rules))
         except BaseException:
             history.fail(number)
             raise
@@ -42,7 +47,13 @@ def clear_rounds(
 
 
 def _clear_and_record(
-    number: int, index: int, name: str, orders: Orders, history: MarketHistory, clear: ClearRound
+    number: int,
+    index: int,
+    name: str,
+    orders: Orders,
+    history: MarketHistory,
+    clear: ClearRound,
+    rules: ScreeningRules,
 ) -> dict[str, Any]:
     weights, previous_members = history.weights(), history.members()
     members = set(orders.book.participants)
@@ -50,16 +61,8 @@ def _clear_and_record(
     flags = [(entry["participant"], entry["kind"]) for entry in report["flags"]]
     # Honest software never sends an input that the committee rejects, but it may write a bad row.
     flags += [
-        (entry["participant"], "rejected") for entry in report["rejected"] if "row" not in entry
+        (entry["participant"], REJECTED) for entry in report["rejected"] if "row" not in entry
     ]
-    kinds: dict[str, set[str]] = {}
-    for participant, kind in flags:
-        kinds.setdefault(participant, set()).add(kind)
-    new_weights = {
-        entry: next_weight(weights.get(entry, 1.0), frozenset(kinds.get(entry, ())))
-        for entry in sorted(members)
-        if entry in weights or entry in kinds
-    }
     record = {
         "number": number,
         "bids": name,
@@ -72,7 +75,7 @@ def _clear_and_record(
             if weights[entry] < 1
         ],
     }
-    history.complete(number, record, members, flags, new_weights)
+    history.complete(number, record, members, flags, rules.update_weights(weights, members, flags))
     return record
 
 
@@ -98,7 +101,6 @@ def apply_weights(orders: Orders, weights: dict[str, float], number: int) -> Ord
     )
     names = [book.participants[int(row)] for row in order]
     factors = np.array([weights.get(name, 1.0) for name in names])
-    scaled_weights = np.floor(orders.weights[order] * factors + 1e-9).astype(np.int64)
     return Orders(
         replace(
             book,
@@ -108,7 +110,7 @@ def apply_weights(orders: Orders, weights: dict[str, float], number: int) -> Ord
             quantities=book.quantities[order],
             capabilities=book.capabilities[order],
         ),
-        np.minimum(scaled_weights, WEIGHT_SCALE),
+        scale_weights(orders.weights[order], factors),
         [orders.exact_prices[int(row)] for row in order],
         [orders.buses[int(row)] for row in order],
         orders.skipped,
@@ -150,6 +152,8 @@ def _sum_rounds(rounds: Sequence[dict[str, Any]]) -> dict[str, Any]:
         ],
         "surplus": round(sum(report["surplus"] for report in rounds), 6),
         "bidders": max(report["bidders"] for report in rounds),
+        "parties": rounds[-1]["parties"],
+        "degree": rounds[-1]["degree"],
         "seconds": sum(report["seconds"] for report in rounds),
         "bytes": sum(report["bytes"] for report in rounds),
     }

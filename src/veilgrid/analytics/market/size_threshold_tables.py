@@ -1,7 +1,7 @@
 """Threshold tables that define when a participant's total quantity is too large [analytics 6.7].
 
-This module only holds the thresholds and their statistics. The rules that raise flags are in
-``flag_orders_mpc.py`` and ``flag_orders_cleartext.py``, which both use these tables.
+This module only holds the thresholds and their statistics; ``flag_sizes.py`` raises the flags. A
+``share`` is the ``size_share`` of the screening rules.
 
 A participant's size is quantised to classes a quarter of an octave wide, relative to the mean of
 its side (buyers or sellers). The median class and the median absolute deviation are estimated from
@@ -12,14 +12,11 @@ so shares and cleartext agree.
 from collections.abc import Sequence
 from dataclasses import dataclass
 from fractions import Fraction
-from functools import cache
+from functools import cache, lru_cache
 from math import ceil, log
 from typing import Final
 
-import numpy as np
-
-from veilgrid.mpc.inputs.layout import Integers
-from veilgrid.mpc.prss import Stream
+from veilgrid.analytics.market.order_groups import sample_positions
 
 SCALE_BITS: Final = 16
 EDGE_COUNT: Final = 68
@@ -31,11 +28,10 @@ SIDE_PARTICIPANTS_MIN: Final = 4
 """The number of participants on a side from which outliers are detected."""
 
 SAMPLE_SIZE: Final = 64
-MARKET_SHARE_MAX: Final = 0.02
-"""The largest share of a side that is never an outlier; it is larger in small markets."""
-
 MEAN_SHARE_MULTIPLE: Final = 3
-"""In a small market, that share is this multiple of the mean share."""
+"""A participant is never an outlier with at most this multiple of its side's mean share."""
+CAP_BIDDERS_MIN: Final = 30
+"""Number of bidders on a side from which outliers are capped; below it only capabilities apply."""
 CAP_MULTIPLE: Final = 2.0
 """An outlier is capped at this multiple of the median size."""
 OUTLIER_SCORE: Final = 3.5
@@ -43,18 +39,12 @@ _MAD_TO_SD: Final = 1.4826
 _LOG_SD_MIN: Final = 0.25
 _LOG_CLASS_WIDTH: Final = log(2) / 4
 _THRESHOLD_CLASS_MAX: Final = 76
-_RECIPROCAL_BITS: Final = 8
+RECIPROCAL_BITS: Final = 8
 
 
-def market_share_limit(bidder_count: int) -> float:
+def market_share_limit(count: int, share: Fraction) -> Fraction:
     """Return the largest share of a side that one of so many bidders may have."""
-    return max(MARKET_SHARE_MAX, MEAN_SHARE_MULTIPLE / max(bidder_count, 1))
-
-
-def market_share_fraction(count: int) -> tuple[int, int]:
-    """Return :func:`market_share_limit` as numerator and denominator."""
-    share = max(Fraction(str(MARKET_SHARE_MAX)), Fraction(MEAN_SHARE_MULTIPLE, max(count, 1)))
-    return share.numerator, share.denominator
+    return max(share, Fraction(MEAN_SHARE_MULTIPLE, max(count, 1)))
 
 
 def class_edge(class_index: float) -> int:
@@ -74,16 +64,15 @@ def _outlier_distance(deviation: int) -> int:
     return ceil(OUTLIER_SCORE * log_sd / _LOG_CLASS_WIDTH)
 
 
-def _scaled_share_limit(count: int) -> int:
+def _scaled_share_limit(count: int, share: Fraction) -> int:
     """Return the share one participant may have, as a scaled multiple of the mean."""
-    numerator, denominator = market_share_fraction(count)
-    return (numerator * count << SCALE_BITS) // denominator
+    return int(market_share_limit(count, share) * (count << SCALE_BITS))
 
 
-@cache
-def threshold_table(count: int) -> tuple[tuple[int, ...], ...]:
+@lru_cache
+def threshold_table(count: int, share: Fraction) -> tuple[tuple[int, ...], ...]:
     """Return outlier thresholds as scaled multiples of the mean, by median class and deviation."""
-    threshold_min = _scaled_share_limit(count)
+    threshold_min = _scaled_share_limit(count, share)
     return tuple(
         tuple(
             max(
@@ -96,10 +85,10 @@ def threshold_table(count: int) -> tuple[tuple[int, ...], ...]:
     )
 
 
-@cache
-def cap_table(count: int) -> tuple[int, ...]:
+@lru_cache
+def cap_table(count: int, share: Fraction) -> tuple[int, ...]:
     """Return an outlier's cap as a scaled multiple of the mean, by median class."""
-    cap_max = _scaled_share_limit(count)
+    cap_max = _scaled_share_limit(count, share)
     typical = (
         round(CAP_MULTIPLE * class_edge(median_class - 0.5))
         for median_class in range(EDGE_COUNT + 1)
@@ -110,23 +99,7 @@ def cap_table(count: int) -> tuple[int, ...]:
 def reciprocal(count: int) -> tuple[int, int]:
     """Return the shift and factor with which ``(x >> shift) * factor >> 8`` is about x / count."""
     shift = count.bit_length()
-    return shift, (1 << (shift + _RECIPROCAL_BITS)) // count
-
-
-def compute_cap(total: int, median_class: int, count: int) -> int:
-    """Return an outlier's cap in fixed-point units, rounded as on shares."""
-    shift, factor = reciprocal(count)
-    return (
-        (total * cap_table(count)[median_class] >> (SCALE_BITS + shift)) * factor
-    ) >> _RECIPROCAL_BITS
-
-
-def sample_participants(count: int, sample_seed: int, side: int) -> Integers:
-    """Sample the participants of a side from whom its size profile is estimated."""
-    if count <= SAMPLE_SIZE:
-        return np.arange(count)
-    stream = Stream(sample_seed.to_bytes(16, "little", signed=True), b"usual %d" % side)
-    return np.sort(np.argsort(stream.words(count), kind="stable")[:SAMPLE_SIZE]).astype(np.int64)
+    return shift, (1 << (shift + RECIPROCAL_BITS)) // count
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,26 +120,30 @@ class SizeProfile:
     deviation: int
     count: int
     total: int
+    share: Fraction
 
     def is_outlier(self, size: int) -> bool:
         """Return whether a participant of this size is an outlier."""
-        limit = threshold_table(self.count)[self.median_class][self.deviation]
+        limit = threshold_table(self.count, self.share)[self.median_class][self.deviation]
         return size * self.count << SCALE_BITS > self.total * limit
 
     @property
     def cap(self) -> int:
-        """The cap of an outlier, in fixed-point units."""
-        return compute_cap(self.total, self.median_class, self.count)
+        """The cap of an outlier, in fixed-point units, rounded as on shares."""
+        shift, factor = reciprocal(self.count)
+        scaled = self.total * cap_table(self.count, self.share)[self.median_class]
+        return (scaled >> (SCALE_BITS + shift)) * factor >> RECIPROCAL_BITS
 
 
-def compute_profile(sizes: Sequence[int], sample_seed: int, side: int) -> SizeProfile:
+def compute_profile(
+    sizes: Sequence[int], sample_seed: int, side: int, share: Fraction
+) -> SizeProfile:
     """Compute the size profile of a side in cleartext."""
     count, total = len(sizes), sum(sizes)
-    sampled = [
-        sizes[int(k)] * count << SCALE_BITS for k in sample_participants(count, sample_seed, side)
-    ]
+    positions = sample_positions(count, SAMPLE_SIZE, sample_seed, side)
+    sampled = [sizes[int(k)] * count << SCALE_BITS for k in positions]
     classes = sorted(sum(size >= total * value for value in class_edges()) for size in sampled)
     half = (len(classes) + 1) // 2
     median_class = classes[half - 1]
     deviation = sorted(abs(value - median_class) for value in classes)[half - 1]
-    return SizeProfile(median_class, min(deviation, DEVIATION_MAX), count, total)
+    return SizeProfile(median_class, min(deviation, DEVIATION_MAX), count, total, share)

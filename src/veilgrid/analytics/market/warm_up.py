@@ -11,8 +11,8 @@ import numpy as np
 from veilgrid.analytics.capacity.program import EXACT_DEVICES_MAX, FailureModel
 from veilgrid.analytics.capacity.run import FleetTable, compute_capacity
 from veilgrid.analytics.market.auction import RADIX, UNIFORM_PRICE, encode_orders, order_layout
-from veilgrid.analytics.market.flag_orders_mpc import OrderGroups
-from veilgrid.analytics.market.program import screen_and_clear
+from veilgrid.analytics.market.order_groups import OrderGroups
+from veilgrid.analytics.market.program import AuctionRound
 from veilgrid.mpc.session.run_local_batch import bulk_round
 from veilgrid.mpc.session.workload import warm_up
 
@@ -30,14 +30,9 @@ def warm_up_rounds() -> None:
     orders = encode_orders(layout, rows * (RADIX**_DIGITS // _COUNT), (rows + 1) * 2**20)
     owners = np.maximum(rows, 1)  # The first participant both buys and sells.
     groups = OrderGroups(owners - 1, rows % 2 == 0, np.where(owners % 4 == 0, 2**30 - 1, -1))
-    weights = np.ones(_COUNT, np.int64)
-    bulk_round(
-        b"warm-up",
-        layout,
-        names,
-        orders,
-        lambda mpc, batch: screen_and_clear(mpc, batch, groups, weights, UNIFORM_PRICE),
-        seed=0,
+    round_ = AuctionRound(
+        layout=layout, groups=groups, weights=np.ones(_COUNT, np.int64), rule=UNIFORM_PRICE
     )
+    bulk_round(b"warm-up", layout, names, orders, round_.clear, seed=0)
     failure_model = FailureModel(np.ones(1), np.full((1, _COUNT), 0.05))
     compute_capacity(FleetTable(names, np.sqrt(rows + 4.0), ["usual"], failure_model), 0.99, seed=0)

@@ -18,6 +18,7 @@ from veilgrid.analytics.aggregate.readings import Readings
 from veilgrid.analytics.inputs.fleet import read_fleet
 from veilgrid.analytics.inputs.readings import read_readings
 from veilgrid.analytics.inputs.table import INPUTS_MAX, open_table, parse_table
+from veilgrid.cli.analytics._market_sources import add_market_columns, read_network
 from veilgrid.committee.config_checks import applies_to
 from veilgrid.committee.definition import (
     CAPACITY,
@@ -42,6 +43,10 @@ _KEYS_BY_OPTION: Final = {
     "price-lower": "price_lower",
     "price-upper": "price_upper",
     "price-step": "price_step",
+    "price-score": "price_score",
+    "size-share": "size_share",
+    "mild-penalty": "mild_penalty",
+    "quantity-unit": "quantity_unit",
 }
 """The keys of ``committee.toml`` that are spelled differently from their option."""
 FAILURE_COLUMN: Final = "failure_probability"
@@ -50,7 +55,7 @@ _WINDOW_S: Final = 30.0
 
 
 def read_sources(
-    path: Path, shocks: Path | None
+    path: Path, shocks: Path | None, market_columns: Sequence[str] = ()
 ) -> tuple[tuple[SourceEntry, ...], dict[str, Any], list[Finding]]:
     """Read the table of sources and, for a capacity query, their failure scenarios.
 
@@ -63,16 +68,18 @@ def read_sources(
     table.check_size(INPUTS_MAX, "sources")
     header = parse_table(table, TableSchema(required=("source",)), Diagnostics()).header
     if FAILURE_COLUMN not in header and shocks is None:
-        readings, _, warnings = read_readings(table, has_values=False)
-        return _build_entries(readings, [()] * len(readings.sources)), {}, warnings
+        readings, _, warnings = read_readings(table, has_values=False, other_columns=market_columns)
+        entries = _build_entries(readings, [()] * len(readings.sources))
+        return add_market_columns(table, entries, market_columns), {}, warnings
     fleet, fleet_warnings = read_fleet(
         table, open_table(shocks) if shocks else None, ("source", "upper", FAILURE_COLUMN)
     )
-    failure_columns = (FAILURE_COLUMN, *fleet.scenarios)
-    readings, _, warnings = read_readings(table, has_values=False, other_columns=failure_columns)
+    other_columns = (FAILURE_COLUMN, *fleet.scenarios, *market_columns)
+    readings, _, warnings = read_readings(table, has_values=False, other_columns=other_columns)
     failures = [tuple(row) for row in fleet.failure_model.failure.T.tolist()]
     scenarios = {"scenarios": fleet.scenarios, "chances": fleet.failure_model.weights.tolist()}
-    return _build_entries(readings, failures), scenarios, [*warnings, *fleet_warnings]
+    entries = add_market_columns(table, _build_entries(readings, failures), market_columns)
+    return entries, scenarios, [*warnings, *fleet_warnings]
 
 
 def _build_entries(
@@ -182,6 +189,8 @@ def _convert_options(
                 findings.append(Finding(f"{where}{option}", str(error)))
     if findings:
         raise InputError(findings)
+    if fields.get("network"):
+        fields["network"] = read_network(fields["network"])
     if fields.get("function") == CAPACITY:
         fields.setdefault("confidence", DEFAULT_FLEET_CONFIDENCE)
     window_s = min(_WINDOW_S, fields["every_s"] / 2)

@@ -20,8 +20,11 @@ from veilgrid.analytics.market.auction import TRADE_REDUCTION, UNIFORM_PRICE
 from veilgrid.analytics.reputation.weights import TIERS
 from veilgrid.cli.analytics._committee_call import call
 from veilgrid.cli.analytics._committee_options import build_committee_file, read_sources
+from veilgrid.cli.analytics._market_options import add_screening_options, add_service_options
+from veilgrid.cli.analytics._market_sources import select_market_columns
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.committee.definition import CAPACITY, MARKET, SourceEntry, split_queries
+from veilgrid.committee.kinds.market import SERVICE_RULES
 from veilgrid.committee.server.invitations import (
     INVITATION_SUFFIX,
     INVITATIONS_FOLDER,
@@ -172,6 +175,8 @@ committee.add_command(call)
     type=click.Choice((UNIFORM_PRICE, TRADE_REDUCTION)),
     help="Pricing rule of a market. Default: trade-reduction for fewer than 60 sources.",
 )
+@add_service_options
+@add_screening_options(SERVICE_RULES)
 @click.option(
     "--every",
     default=900,
@@ -278,6 +283,7 @@ def init(
     valid_days: float,
     seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
+    **market_options: Any,
 ) -> int:
     """Create the folder DIR with a new committee's configuration, keys and source invitations.
 
@@ -315,8 +321,11 @@ def init(
         "price-upper": price_upper,
         "price-step": price_step,
         "rule": rule,
+        **{name.replace("_", "-"): value for name, value in market_options.items()},
+        "screen": market_options["screen"] or None,
     }
-    entries, scenario_fields, findings = read_sources(sources, scenarios)
+    market_columns = select_market_columns(options, questions)
+    entries, scenario_fields, findings = read_sources(sources, scenarios, market_columns)
     warnings = print_warnings(findings)
     names = [entry.name for entry in entries]
     plan = CommitteePlan(
@@ -391,6 +400,8 @@ def _print_next_steps(folder: Path, plan: CommitteePlan, processes: list[Process
 @click.option("--upper", required=True, type=float, help="Upper bound of its readings.")
 @click.option("--baseline", type=float, help="Its expected reading, if the other sources have one.")
 @click.option("--reliability", type=float, help="Its prior reliability, from 0 to 1.")
+@click.option("--bus", default="", help="For a market with a network: the bus that it is on.")
+@click.option("--capability", type=float, help="For a market: a verified limit of its orders.")
 @click.option(
     "--failure",
     multiple=True,

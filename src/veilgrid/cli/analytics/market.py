@@ -15,8 +15,10 @@ import numpy as np
 
 from veilgrid.analytics.api.market import RULES, clear_market
 from veilgrid.analytics.api.results import MarketResult
-from veilgrid.analytics.market.flag_orders_cleartext import cap_quantities
-from veilgrid.analytics.market.orders import WEIGHT_SCALE, Orders, quantise_orders
+from veilgrid.analytics.market.order_book import cap_quantities
+from veilgrid.analytics.market.orders import Orders, quantise_orders
+from veilgrid.analytics.market.screening_rules import DEFAULT_RULES, WEIGHT_SCALE, ScreeningRules
+from veilgrid.cli.analytics._market_options import add_screening_options
 from veilgrid.cli.analytics._output import SEED_HELP, print_rows, terminal_observer
 from veilgrid.cli.failure import fail_with
 from veilgrid.errors import VeilgridError
@@ -65,6 +67,7 @@ _PATH = click.Path(path_type=Path)
     type=_PATH,
     help="Table of side payments (payer, payee, amount) to screen for payment cycles.",
 )
+@add_screening_options(DEFAULT_RULES)
 @click.option("--out", type=_PATH, help="Folder for market.json and report.html.")
 @click.option("--seed", type=click.IntRange(min=0), help=SEED_HELP)
 @click.option("--json", "as_json", is_flag=True, help="Print the result as one JSON object.")
@@ -81,7 +84,9 @@ def market(bids: tuple[Path, ...], out: Path | None, as_json: bool, **options: A
         with terminal_observer("market") as observer:
             result = clear_market(bids, observer=observer, **options)
         orders = result.plot_data
-        page = _write_page(result, orders, bids[-1].stem, out) if out and orders else None
+        share = options["size_share"]
+        rules = DEFAULT_RULES if share is None else ScreeningRules(size_share=share)
+        page = _write_page(result, orders, rules, bids[-1].stem, out) if out and orders else None
     except VeilgridError as error:
         fail_with(error, as_json=as_json)
     if as_json:
@@ -131,14 +136,16 @@ def _print_round(result: MarketResult) -> None:
     print_rows(rows)
 
 
-def _write_page(result: MarketResult, orders: Orders, name: str, out: Path) -> Path:
+def _write_page(
+    result: MarketResult, orders: Orders, rules: ScreeningRules, name: str, out: Path
+) -> Path:
     from veilgrid.report.round_page import render_market, write_page
 
     book, report = quantise_orders(orders).book, result.to_dict()
     last = result.rounds[-1] if result.rounds else result
     reduced = {entry.participant: entry.weight for entry in last.weights}
     weights = np.array([reduced.get(owner, 1.0) for owner in book.participants]) * orders.weights
-    quantities = cap_quantities(book) * weights / WEIGHT_SCALE
+    quantities = cap_quantities(book, rules=rules) * weights / WEIGHT_SCALE
     return write_page(
         out, "market", report, render_market(name, report, book.is_buy, book.prices, quantities)
     )

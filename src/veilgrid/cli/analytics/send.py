@@ -26,6 +26,7 @@ from veilgrid.cli.analytics._send_battery import (
     read_first_state,
     run_battery,
 )
+from veilgrid.cli.analytics._send_market import describe_trade, print_amounts
 from veilgrid.deploy.devices.meter_inputs import (
     HttpCredentials,
     IntervalMeter,
@@ -112,6 +113,14 @@ _URL_PREFIXES: Final = ("http://", "https://")
     help="File for the source's private keys. Default: the invitation's path with the suffix "
     ".source.",
 )
+@click.option(
+    "--amount",
+    is_flag=False,
+    flag_value="",
+    metavar="[PERIOD]",
+    help="Print this source's verified amount in a market for a period, such as 2026-03, instead "
+    "of sending. Default: the latest period.",
+)
 @click.option("--leave", is_flag=True, help="Leave the committee for good instead of sending.")
 @click.option("--wait", "wait_s", type=float, help="Seconds to wait for a round. Default: 86400.")
 @click.option("--seed", type=int, help="Ignored: keys always come from system randomness.")
@@ -126,6 +135,7 @@ def send(
     set_point: Path | None,
     rounds: int | None,
     keys: Path | None,
+    amount: str | None,
     leave: bool,
     wait_s: float | None,
     seed: int | None,  # noqa: ARG001 - every command accepts --seed
@@ -154,6 +164,9 @@ def send(
     """
     if leave:
         return _leave(invitation, as_json=as_json)
+    key_file = keys or invitation.with_suffix(_KEY_FILE_SUFFIX)
+    if amount is not None:
+        return print_amounts(invitation, key_file, amount, as_json=as_json)
     if battery is not None:
         return _send_battery(invitation, battery, click.get_current_context().params)
     if set_point is not None:
@@ -161,7 +174,6 @@ def send(
     order = _parse_order(buy, sell, price)
     _check_options(value, rounds, wait_s, meter_options, has_order=order is not None)
     credentials = read_invitation(invitation)
-    key_file = keys or invitation.with_suffix(_KEY_FILE_SUFFIX)
     timeout_s = _DEFAULT_WAIT_S if wait_s is None else wait_s
     with (
         contextlib.ExitStack() as stack,
@@ -230,7 +242,9 @@ def _send_battery(invitation: Path, location: str, options: Mapping[str, Any]) -
             raise InputError([Finding("--battery", problem, "a battery serves exactly one")])
 
         def print_result(result: Result) -> None:
-            _print_result(replace(result, question=names[0]), as_json=options["as_json"])
+            _print_result(
+                replace(result, question=names[0]), credentials.source, as_json=options["as_json"]
+            )
 
         with sender.for_query(names[0]) as battery_sender:
             limits = {"rounds": options["rounds"], "timeout_s": timeout_s}
@@ -381,7 +395,9 @@ def _send_rounds(
     counted = sent = 0
     while rounds is None or sent < rounds:
         offer, value, result = _send_once(sender, get_reading, timeout_s)
-        _print_result(replace(result, question=sender.query), as_json=as_json)
+        _print_result(
+            replace(result, question=sender.query), sender.invitation.source, as_json=as_json
+        )
         sent, counted = sent + 1, counted + result.is_counted
         if (
             value is not None
@@ -411,7 +427,7 @@ def _send_once(
             return offer, value, result
 
 
-def _print_result(result: Result, *, as_json: bool) -> None:
+def _print_result(result: Result, source: str, *, as_json: bool) -> None:
     if as_json:
         click.echo(json.dumps(asdict(result)))
         return
@@ -422,16 +438,8 @@ def _print_result(result: Result, *, as_json: bool) -> None:
         return
     signed_result = result.figure
     if result.award is not None:
-        click.echo(f"{prefix}: counted; {_describe_allocation(result.award, signed_result)}")
+        click.echo(f"{prefix}: counted; {describe_trade(result, source)}")
         return
     value = "withheld" if signed_result["value"] is None else f"{signed_result['value']:.6g}"
     count = f"{signed_result['accepted']} sources"
     click.echo(f"{prefix}: counted; {signed_result['function']} {value} from {count}")
-
-
-def _describe_allocation(allocation: float, signed_result: Mapping[str, Any]) -> str:
-    if signed_result["price"] is None:
-        return "nobody trades"
-    traded = "bought" if allocation > 0 else "sold"
-    summary = f"{traded} {abs(allocation):.6g}" if allocation else "nothing traded"
-    return f"{summary} at {signed_result['price']:.6g}"

@@ -44,6 +44,7 @@ from veilgrid.committee.messages import (
 from veilgrid.committee.multiplexer import QueryEvent
 from veilgrid.committee.server.call_board import CallBoard
 from veilgrid.committee.server.source_changes import SourceChanges
+from veilgrid.committee.server.statements import StatementDesk
 from veilgrid.committee.signed_calls import dispatcher_of, verified_request
 from veilgrid.errors import InputError, SetupError
 from veilgrid.machine import NodeId, Received
@@ -152,6 +153,8 @@ class SourceApi:
         The public keys of the committee's processes, which may request a result at any time.
     sources
         The additions and removals of sources so far; None if the committee's sources are fixed.
+    statements
+        Answers the requests for a market's statements; None if no market has a period.
     """
 
     def __init__(
@@ -164,7 +167,9 @@ class SourceApi:
         response_timeout_s: float,
         verify_keys: Mapping[str, bytes],
         sources: SourceList | None = None,
+        statements: StatementDesk | None = None,
     ) -> None:
+        self._statements = statements
         self._sources, self._started = sources, asyncio.Event()
         self._running: set[str] = set()
         self._me, self._queries, self._credentials = me, queries, credentials
@@ -219,6 +224,7 @@ class SourceApi:
                     Route("/join", self._post_join, methods=["POST"]),
                     Route("/reading", self._post_reading, methods=["POST"]),
                     Route("/ask", self._post_ask, methods=["POST"]),
+                    Route("/statement", self._post_statement, methods=["POST"]),
                     Route("/leave", self._post_leave, methods=["POST"]),
                     Route("/sources", self._list_changes, methods=["POST"]),
                 ]
@@ -463,6 +469,20 @@ class SourceApi:
             return CoordinatorResponse("busy", "the parties have not answered in time; ask again")
         finally:
             del self._pending[ticket]
+
+    async def _post_statement(self, request: Request) -> Response:
+        """Respond with a source's padded trades in a period of each market."""
+        signed_request = await _decode_body(request, SignedRequest)
+        if isinstance(signed_request, CoordinatorResponse):
+            return _to_response(signed_request)
+        if self._statements is None:
+            detail = "no market of this committee was created with --period"
+            return _to_response(CoordinatorResponse("unknown", detail))
+        period = request.query_params.get("period", "")
+        response = await asyncio.to_thread(self._statements.respond, signed_request, period)
+        if isinstance(response, CoordinatorResponse):
+            return _to_response(response)
+        return _json_response(response, 200)
 
     async def _post_leave(self, request: Request) -> Response:
         """Remove a source at its own request, which is signed with the key of its invitation."""

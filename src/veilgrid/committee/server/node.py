@@ -66,6 +66,7 @@ from veilgrid.committee.server.source_changes import (
     load_changes,
 )
 from veilgrid.committee.server.source_updates import wait_for_local_change, wait_for_remote_change
+from veilgrid.committee.server.statements import create_desk
 from veilgrid.committee.server.upstream import Forwarder, find_invitation
 from veilgrid.deploy.node.health import StatusRegistry
 from veilgrid.deploy.node.role import nodes_with_role
@@ -164,7 +165,7 @@ class CommitteeProcess:
             query.file.window_s + party_timeouts(settings, query).verdicts_ns / 1e9
             for query in queries.values()
         )
-        api = _create_source_api(settings, queries, changes, timeout_s)
+        api = _create_source_api(settings, queries, changes, timeout_s, results.path)
         processes: list[NodeProcess] = []
         self._start_forwarder(queries, processes)
         options = ServeOptions(
@@ -289,7 +290,11 @@ async def _post_clock_events(
 
 
 def _create_source_api(
-    settings: Settings, queries: Mapping[str, QueryConfig], changes: SourceChanges, timeout_s: float
+    settings: Settings,
+    queries: Mapping[str, QueryConfig],
+    changes: SourceChanges,
+    timeout_s: float,
+    log_path: Path,
 ) -> SourceApi | None:
     """Return the coordinator's HTTPS API; a party has none."""
     if settings.me.role != "coordinator":
@@ -302,8 +307,9 @@ def _create_source_api(
     address = settings.listen_host, settings.me.source_port or 0
     keys = {str(node): key for node, key in _verify_keys(settings).items()}
     sources = SourceList(changes, remove) if settings.deployment.changing_sources else None
+    statements = create_desk(settings, changes, log_path)
     return SourceApi(
-        settings.node, queries, settings.credentials, *address, timeout_s, keys, sources
+        settings.node, queries, settings.credentials, *address, timeout_s, keys, sources, statements
     )
 
 

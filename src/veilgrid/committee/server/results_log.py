@@ -25,7 +25,7 @@ class ResultsLog:
     """An append-only log with one signed result per line and no duplicates after a restart."""
 
     def __init__(self, path: Path) -> None:
-        self._path = path
+        self.path = path
         path.parent.mkdir(parents=True, exist_ok=True)
         lines, torn = read_last_lines(path) if path.exists() else ([], b"")
         if torn:
@@ -40,7 +40,7 @@ class ResultsLog:
         """Append a result; return False if the log already has it."""
         if number <= self._last_rounds.get(query_name, 0):
             return False
-        with self._path.open("ab") as file:
+        with self.path.open("ab") as file:
             file.write(line + b"\n")
         self._last_rounds[query_name] = number
         return True
@@ -74,6 +74,8 @@ def withholding_reason(result: dict[str, Any]) -> str:
 def summarise_result(result: dict[str, Any]) -> str:
     """Summarise a result in one line."""
     prefix = f"round {result['round']}"
+    if result.get("network", {}).get("withheld"):
+        return f"{prefix}: the trades are withheld, because the network cannot carry them"
     if result.get("volume") == 0:
         return f"{prefix}: none of the {result['accepted']} sources trades"
     if "region" in result:

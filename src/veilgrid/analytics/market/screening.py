@@ -1,0 +1,242 @@
+"""Screen market orders on shares, revealing only who is flagged [analytics 6.6, 6.7].
+
+Before clearing, participants are flagged for outsized orders (``spoof``), for exceeding their
+capability, for outlying prices and for wash trading, and oversized quantities are capped. After
+clearing, sellers are flagged for withholding, for raising the price (``conduct-impact``) and for
+being *pivotal*, which means that demand cannot be met without them.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from fractions import Fraction
+
+import numpy as np
+
+from veilgrid.analytics.market.auction import (
+    FIRST_DIGIT,
+    RADIX,
+    ClearingPrice,
+    apply_weights,
+    count_price_digits,
+)
+from veilgrid.analytics.market.flag_prices import (
+    PriceScreening,
+    flag_price_impact,
+    screen_prices,
+)
+from veilgrid.analytics.market.flag_sizes import apply_caps, compute_caps, screen_sizes
+from veilgrid.analytics.market.order_groups import (
+    Bidders,
+    OrderGroups,
+    conceal_sides,
+    find_bidders,
+)
+from veilgrid.analytics.market.order_shares import (
+    is_negative_in_chunks,
+    project_by_side,
+    split_shares,
+)
+from veilgrid.analytics.market.screening_rules import ScreeningRules
+from veilgrid.analytics.market.size_threshold_tables import market_share_limit
+from veilgrid.mpc.comparison import Mpc
+from veilgrid.mpc.engine import Engine
+from veilgrid.mpc.inputs.batch import BulkBatch
+from veilgrid.mpc.inputs.layout import Integers
+from veilgrid.mpc.rounds import MpcCoroutine, run_concurrently
+from veilgrid.mpc.shares import Shares, concatenate, replace_at
+
+GroupFlags = list[tuple[int, str]]
+"""Pairs of a group and a kind of flag."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Screening:
+    """The outcome of the screening before clearing.
+
+    Attributes
+    ----------
+    batch, quantities
+        The orders after caps, and their shared quantities: (order,).
+    totals : (group,)
+        The shared quantities before caps.
+    sample_seed
+        The public seed of the samples from which typical sizes and prices are estimated.
+    """
+
+    groups: OrderGroups
+    rules: ScreeningRules
+    batch: BulkBatch
+    quantities: Shares
+    totals: Shares
+    buyers: Bidders
+    sellers: Bidders
+    prices: PriceScreening
+    flags: GroupFlags
+    sample_seed: int
+
+
+def screen_orders(
+    mpc: Mpc, batch: BulkBatch, groups: OrderGroups, rules: ScreeningRules, price_origin: Fraction
+) -> MpcCoroutine[Screening]:
+    """Raise the flags that do not depend on the clearing price, and apply the caps.
+
+    ``price_origin`` is the price of tick 0, in ticks.
+    """
+    quantities = batch.number("quantity")
+    totals = groups.sum_by_group(mpc, quantities)
+    ticks = _read_ticks(batch, groups)
+    sample_seed = (yield from mpc.coin()) if isinstance(mpc, Engine) else 0
+    bidders = yield from find_bidders(mpc, groups, totals)
+    sizes, prices, is_wash = yield from run_concurrently(
+        screen_sizes(mpc, groups, bidders, totals, rules.exact_size_share, sample_seed),
+        screen_prices(mpc, groups, bidders, ticks, price_origin, rules.price_score, sample_seed),
+        _flag_wash_trades(mpc, groups, quantities, ticks),
+    )
+    bits = {
+        "spoof": sizes.is_oversized,
+        "out-of-capability": sizes.exceeds_capability,
+        "outlier": prices.is_outlier,
+        "wash": is_wash,
+    }
+    concealed = yield from conceal_sides(mpc, groups, concatenate(bits.values()))
+    flags = yield from _open_flags(
+        mpc, dict(zip(bits, split_shares(concealed, [len(totals)] * len(bits)), strict=True))
+    )
+    oversized = [group for group, kind in flags if kind == "spoof"]
+    exceeding = [group for group, kind in flags if kind == "out-of-capability"]
+    caps = yield from compute_caps(mpc, groups, sizes, oversized, exceeding)
+    batch, quantities = yield from apply_caps(mpc, batch, quantities, groups, caps)
+    buyers, sellers = bidders
+    return Screening(
+        groups, rules, batch, quantities, totals, buyers, sellers, prices, flags, sample_seed
+    )
+
+
+def _read_ticks(batch: BulkBatch, groups: OrderGroups) -> Shares:
+    """Return each order's price in ticks."""
+    digit_count = count_price_digits(batch.layout)
+    factors = {}
+    for position in range(digit_count):
+        values = np.arange(RADIX) * RADIX ** (digit_count - 1 - position)
+        factors[f"digit {position}" if position else FIRST_DIGIT] = values, values
+    first, *later = project_by_side(batch, groups.is_buy, factors)
+    return sum(later, first).with_bound(RADIX**digit_count - 1)
+
+
+def _open_flags(mpc: Mpc, bits: Mapping[str, Shares]) -> MpcCoroutine[GroupFlags]:
+    """Reveal one bit for each kind of flag and each group."""
+    opened = yield from mpc.open(concatenate(bits.values()))
+    is_flagged = np.array(opened, bool).reshape(len(bits), -1)
+    return [
+        (group, kind)
+        for kind, row in zip(bits, is_flagged, strict=True)
+        for group in np.flatnonzero(row).tolist()
+    ]
+
+
+# -- wash trades -----------------------------------------------------------------------------------
+
+
+def _flag_wash_trades(
+    mpc: Mpc, groups: OrderGroups, quantities: Shares, ticks: Shares
+) -> MpcCoroutine[Shares]:
+    """Return shared bits for the sell groups whose owner also buys at a price that crosses."""
+    is_wash = mpc.constant([0]).repeat(len(groups.group_owners))
+    owners = np.intersect1d(
+        groups.group_owners[groups.on_side(True)], groups.group_owners[groups.on_side(False)]
+    )
+    if not len(owners):
+        return is_wash
+    rows = np.flatnonzero(np.isin(groups.owners, owners))
+    tick_count = ticks.bound + 1
+    buys = groups.is_buy[rows]
+    signs = np.where(buys, 1, -1).tolist()
+    aggressiveness = ticks[rows] * signs + np.where(buys, 1, tick_count).tolist()
+    is_positive = yield from mpc.is_negative(-quantities[rows])
+    aggressiveness = (yield from mpc.multiply(is_positive, aggressiveness)).with_bound(tick_count)
+    best = yield from _max_by_index(mpc, aggressiveness, groups.group_of_order[rows])
+    is_crossed = yield from mpc.is_negative(tick_count - best.sum(2))
+    return replace_at(is_wash, np.searchsorted(groups.group_owners, owners), is_crossed)
+
+
+def _max_by_index(mpc: Mpc, x: Shares, index: Integers) -> MpcCoroutine[Shares]:
+    """Return the largest element of each index, in the order of indices."""
+    order = np.argsort(index, kind="stable")
+    members = np.split(order, np.flatnonzero(np.diff(index[order])) + 1)
+    width = 1 << (max(len(entry) for entry in members) - 1).bit_length()
+    table = np.array([np.resize(entry, width) for entry in members])
+    values = x[table.T.reshape(-1)]
+    while width > 1:
+        half = len(values) // 2
+        first, second = values[:half], values[half:]
+        increase = yield from mpc.select_if_negative(first - second, second - first)
+        values, width = (first + increase).with_bound(x.bound), width // 2
+    return values
+
+
+# -- after clearing --------------------------------------------------------------------------------
+
+
+def screen_outcome(
+    mpc: Mpc,
+    screening: Screening,
+    price: ClearingPrice,
+    eligible: Shares,
+    weights: Integers,
+    weight_scale: int,
+) -> MpcCoroutine[GroupFlags]:
+    """Reveal the flags ``pivotal``, ``withholding`` and ``conduct-impact``.
+
+    Parameters
+    ----------
+    mpc, screening, price
+        The engine, the screening before clearing, and the clearing price of the whole market.
+    eligible : (order,)
+        Each order's weighted quantity at the price or better.
+    weights, weight_scale
+        The public multipliers of the quantities, and the one that represents a weight of one.
+    """
+    if not price.volume:  # Without any trade, nobody could have gained.
+        return []
+    is_pivotal, is_withholding = yield from run_concurrently(
+        _flag_pivotal(mpc, screening, price.volume, weight_scale),
+        _flag_withholding(mpc, screening, eligible),
+    )
+    flags = yield from _open_flags(mpc, {"pivotal": is_pivotal, "withholding": is_withholding})
+    effective = apply_weights(screening.quantities, weights)
+    raising = yield from flag_price_impact(
+        mpc, screening.groups, screening.prices, effective, price
+    )
+    return [*flags, *((group, "conduct-impact") for group in raising)]
+
+
+def _flag_pivotal(
+    mpc: Mpc, screening: Screening, volume: int, weight_scale: int
+) -> MpcCoroutine[Shares]:
+    """Return shared bits for the sellers that are indispensable and above their share."""
+    sellers, totals = screening.sellers, screening.totals
+    total = totals[sellers.groups].sum()
+    share = market_share_limit(sellers.count, screening.rules.exact_size_share)
+    by_share = total * (share.numerator * weight_scale)
+    by_need = (total * weight_scale - volume) * share.denominator
+    increase = yield from mpc.select_if_negative(by_share - by_need, by_need - by_share)
+    limit = (by_share + increase).with_bound(max(by_share.bound, by_need.bound))
+    is_pivotal = yield from is_negative_in_chunks(
+        mpc, limit - totals[sellers.groups] * (share.denominator * weight_scale)
+    )
+    return replace_at(mpc.constant([0]).repeat(len(totals)), sellers.groups, is_pivotal)
+
+
+def _flag_withholding(mpc: Mpc, screening: Screening, eligible: Shares) -> MpcCoroutine[Shares]:
+    """Return shared bits for sellers that would gain, but offer under half their capability."""
+    groups, totals = screening.groups, screening.totals
+    zeros = mpc.constant([0]).repeat(len(totals))
+    sellers = screening.sellers.groups
+    verified = sellers[groups.group_capabilities[sellers] > 0]
+    if not len(verified):
+        return zeros
+    shortfall = totals[verified] * 2 - groups.group_capabilities[verified].tolist()
+    gain = groups.sum_by_group(mpc, eligible)[verified]
+    bits = yield from is_negative_in_chunks(mpc, concatenate([shortfall, -gain]))
+    is_withholding = yield from mpc.multiply(bits[: len(verified)], bits[len(verified) :])
+    return replace_at(zeros, verified, is_withholding)

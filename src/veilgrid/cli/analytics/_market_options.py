@@ -1,0 +1,61 @@
+"""The options that ``veilgrid market`` and a market of ``veilgrid committee init`` share."""
+
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
+
+import click
+
+from veilgrid.analytics.market.screening_rules import ScreeningRules
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+_HELP: Final = {
+    "price_score": "Robust z-score above which a market participant's price is an outlier.",
+    "size_share": "Share of its side of the market up to which a participant is never oversized.",
+    "penalty": "Factor on a participant's weight after a serious flag, such as spoofing.",
+    "mild_penalty": "Factor on a participant's weight after another flag, such as an outlier.",
+    "recovery": "Factor on a participant's weight after a round without a penalty.",
+}
+
+
+def add_screening_options(defaults: ScreeningRules) -> Callable[[F], F]:
+    """Add an option for each screening parameter; its value is None unless it is given."""
+
+    def decorate(command: F) -> F:
+        for name, text in reversed(_HELP.items()):
+            help_text = f"{text} Default: {getattr(defaults, name):g}."
+            option = click.option(f"--{name.replace('_', '-')}", type=float, help=help_text)
+            command = option(command)
+        return command
+
+    return decorate
+
+
+def add_service_options(command: F) -> F:
+    """Add the options of a market that only the committee service has."""
+    for option in (
+        click.option(
+            "--period",
+            type=click.Choice(["day", "month"]),
+            help="Let each market participant fetch its own amount for every such period in UTC.",
+        ),
+        click.option(
+            "--quantity-unit",
+            type=click.Choice(["kWh", "MWh", "kW", "MW"]),
+            help="Unit of a market's quantities; required with --network.",
+        ),
+        click.option(
+            "--network",
+            metavar="SCENARIO",
+            help="Scenario on whose network and loads a market's trades are checked by AC power "
+            "flow on shares. The table of sources then needs the column bus.",
+        ),
+        click.option(
+            "--screen",
+            is_flag=True,
+            help="Flag manipulation in a market, cap oversized orders and lower the weights of "
+            "flagged participants.",
+        ),
+    ):
+        command = option(command)
+    return command

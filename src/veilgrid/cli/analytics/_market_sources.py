@@ -1,0 +1,71 @@
+"""The inputs of ``veilgrid committee init`` that only a market has: a network and two columns."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from veilgrid.analytics.inputs.readings import READING_COLUMNS
+from veilgrid.analytics.inputs.table import (
+    TableInput,
+    check_non_negative,
+    parse_cell,
+    parse_table,
+    raise_errors,
+)
+from veilgrid.cli.warnings import print_warnings
+from veilgrid.committee.definition import SourceEntry
+from veilgrid.committee.kinds.market_network import encode_network
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.tables.reader import Diagnostics, TableSchema
+
+_COLUMN_BY_OPTION: Final = {"network": "bus", "screen": "capability"}
+
+
+def select_market_columns(options: Mapping[str, Any], query_texts: Sequence[str]) -> list[str]:
+    """Return the columns of the table of sources that some market uses."""
+    return [
+        column
+        for option, column in _COLUMN_BY_OPTION.items()
+        if options[option] or any(f"{option}=" in text for text in query_texts)
+    ]
+
+
+def add_market_columns(
+    source: TableInput, entries: tuple[SourceEntry, ...], columns: Sequence[str]
+) -> tuple[SourceEntry, ...]:
+    """Return the entries with their values in those columns, where the table has them.
+
+    Raises
+    ------
+    InputError
+        A capability is invalid, or a source has different values in two rows.
+    """
+    if not columns:
+        return entries
+    diagnostics = Diagnostics()
+    quantities = (*READING_COLUMNS, "capability")
+    schema = TableSchema(
+        required=("source",), optional=(*READING_COLUMNS, *columns), same_unit_columns=quantities
+    )
+    table = parse_table(source, schema, diagnostics)
+    values: dict[str, dict[str, Any]] = {}
+    for row in table.rows:
+        cells: dict[str, Any] = {name: row.cells[name] for name in columns if row.cells.get(name)}
+        if "capability" in cells:
+            cells["capability"] = parse_cell(
+                table, row, "capability", check_non_negative, diagnostics
+            )
+        if values.setdefault(row.cells["source"], cells) != cells:
+            problem = f"{row.cells['source']} appears twice, with different cells"
+            location = table.cell_location(row.line, "source")
+            diagnostics.add_error(location, problem, "keep one row of a source")
+    raise_errors(diagnostics)
+    return tuple(msgspec.structs.replace(entry, **values[entry.name]) for entry in entries)
+
+
+def read_network(name: str) -> str:
+    """Return the network and the loads of a scenario, as ``committee.toml`` holds them."""
+    scenario = open_scenario(name)
+    print_warnings(scenario.remarks)
+    return encode_network(scenario)

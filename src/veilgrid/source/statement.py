@@ -1,0 +1,247 @@
+"""A source's own trades and amount for a period of a market [analytics 6.11].
+
+Every signed result holds the price and each source's trade under a one-time pad. It also holds, for
+each source, a hash chain over these *entries* since the period began. The coordinator can therefore
+hand a source its entries without being trusted, and only the source can remove the pads.
+"""
+
+import contextlib
+import hashlib
+import json
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Context, Decimal, localcontext
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import urlencode
+
+import msgspec
+
+from veilgrid.errors import ConfigError, Finding, TransportError
+from veilgrid.secret import Secret
+from veilgrid.signature import Signer
+from veilgrid.source import messages as wire
+from veilgrid.source.https import CoordinatorConnection
+from veilgrid.source.key_file import KeyFile
+from veilgrid.source.sharing import Members, remove_pad
+
+STATEMENT_DOMAIN: Final = "committee/1/statement"
+DIGESTS: Final = "trade_digests"
+"""The key of a signed result that holds each source's hash chain."""
+
+_PERIOD_FORMATS: Final = {"day": "%Y-%m-%d", "month": "%Y-%m"}
+_DIGEST_DIGITS: Final = 32
+_TRADE_UNITS_MAX: Final = 2**50
+"""No trade is larger; with other seeds, a pad leaves a number of about 96 bits."""
+_EXACT: Final = Context(prec=80)
+
+
+class ClearedRound(msgspec.Struct, frozen=True, kw_only=True):
+    """The last round that cleared the market, as under the key ``cleared`` of a signed result.
+
+    Attributes
+    ----------
+    time : Unix time
+    period
+        The day or month in UTC that contains it.
+    previous
+        The round that it builds on; 0 for the first one of a period.
+    session, input_size
+        The session in hexadecimal and the number of elements of a message, which locate the pad.
+    trade_scale
+        Fixed-point units per unit of a traded quantity.
+    """
+
+    round: int
+    time: int
+    period: str
+    previous: int
+    session: str
+    input_size: int
+    trade_scale: float
+
+
+class TradeEntry(msgspec.Struct, frozen=True, array_like=True):
+    """A source's price and padded trade in one round; see :class:`ClearedRound`."""
+
+    round: int
+    time: int
+    session: str
+    input_size: int
+    trade_scale: str
+    price: str
+    padded: str
+
+
+class PaddedStatement(msgspec.Struct, frozen=True):
+    """The coordinator's answer for one query and period: its last signed result and the entries."""
+
+    signed_result: str
+    entries: tuple[TradeEntry, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class StatementTrade:
+    """A source's trade in one round. A negative quantity is sold."""
+
+    round: int
+    time: int
+    quantity: Decimal
+    price: Decimal
+    amount: Decimal
+
+
+@dataclass(frozen=True, slots=True)
+class PeriodStatement:
+    """A source's verified trades in one period. The field names are JSON keys of ``veilgrid send``.
+
+    Attributes
+    ----------
+    question
+        The name of the query; empty if the committee has only one.
+    round, time
+        The number and Unix time of the last round that it covers.
+    amount
+        The exact sum of price times quantity, which is paid if positive and received if negative.
+    """
+
+    question: str
+    period: str
+    round: int
+    time: int
+    bought: Decimal
+    sold: Decimal
+    amount: Decimal
+    trades: tuple[StatementTrade, ...]
+
+
+def period_of(time_s: int, length: str) -> str:
+    """Return the name of the ``day`` or ``month`` in UTC that contains a time."""
+    return datetime.fromtimestamp(time_s, UTC).strftime(_PERIOD_FORMATS[length])
+
+
+def find_entry(cleared: ClearedRound, result: Mapping[str, Any], source: str) -> TradeEntry | None:
+    """Return a source's entry in the result of a round; None if it cannot have traded."""
+    padded = result["awards"].get(source)
+    price = result.get("prices", {}).get(source, result["price"])
+    if padded is None or price is None:
+        return None
+    return TradeEntry(
+        cleared.round,
+        cleared.time,
+        cleared.session,
+        cleared.input_size,
+        repr(cleared.trade_scale),
+        repr(price),
+        padded,
+    )
+
+
+def extend_digest(digest: str, entry: TradeEntry) -> str:
+    """Return a hash chain after one more entry; an empty chain is an empty string."""
+    return hashlib.sha256(digest.encode() + msgspec.json.encode(entry)).hexdigest()[:_DIGEST_DIGITS]
+
+
+def fetch_statements(
+    invitation: wire.Invitation, key_file: Path, period: str = ""
+) -> list[PeriodStatement]:
+    """Fetch and verify a source's statements for all periods whose name begins with ``period``.
+
+    If it is empty, they are for the latest period of each market.
+
+    Raises
+    ------
+    ConfigError
+        The key file is missing or not the one that traded, or the coordinator has no statement.
+    Unreachable
+        The coordinator does not respond.
+    TransportError
+        The coordinator's answer does not match what the parties have signed.
+    """
+    if not key_file.exists():
+        advice = "give the key file with which the orders were sent, with --keys"
+        raise ConfigError([Finding(str(key_file), "does not exist", advice)])
+    with contextlib.closing(KeyFile(key_file)) as keys:
+        seeds = keys.all_master_seeds()
+    signer = Signer(Secret(bytes.fromhex(invitation.key)))
+    request = wire.sign_request(
+        invitation.committee, STATEMENT_DOMAIN, signer, invitation.source, int(time.time())
+    )
+    address = invitation.host, invitation.port, invitation.coordinator
+    path = f"/statement?{urlencode({'period': period})}"
+    with contextlib.closing(CoordinatorConnection(*address, invitation.authority)) as connection:
+        response = connection.request("POST", path, request, list[PaddedStatement])
+    if response is None or isinstance(response, wire.CoordinatorResponse):
+        detail = response.detail if response else "no response"
+        raise ConfigError([Finding(invitation.source, detail)])
+    statements = [open_statement(padded, invitation, seeds) for padded in response]
+    subjects = {(statement.question, statement.period) for statement in statements}
+    if len(subjects) < len(statements) or any(not name.startswith(period) for _, name in subjects):
+        raise TransportError("the coordinator has sent a statement twice, or for another period")
+    return statements
+
+
+def open_statement(
+    padded: PaddedStatement,
+    invitation: wire.Invitation,
+    seeds: Sequence[Mapping[Members, bytes]],
+) -> PeriodStatement:
+    """Verify a statement and remove its pads, given all master seeds that the source has used.
+
+    Raises
+    ------
+    TransportError
+        It does not match what the parties have signed.
+    ConfigError
+        The seeds are not those with which an order was sent.
+    """
+    result = _verify_result(padded.signed_result, invitation)
+    digest = ""
+    for entry in padded.entries:
+        digest = extend_digest(digest, entry)
+    if digest != result[DIGESTS].get(invitation.source, ""):
+        raise TransportError("the coordinator's trades are not those that the parties have signed")
+    cleared = msgspec.convert(result["cleared"], ClearedRound)
+    with localcontext(_EXACT):
+        trades = [_open_trade(entry, seeds) for entry in padded.entries]
+        return PeriodStatement(
+            question=result.get("question", ""),
+            period=cleared.period,
+            round=cleared.round,
+            time=cleared.time,
+            bought=_add(trade.quantity for trade in trades if trade.quantity > 0),
+            sold=_add(-trade.quantity for trade in trades if trade.quantity < 0),
+            amount=_add(trade.amount for trade in trades),
+            trades=tuple(trade for trade in trades if trade.quantity),
+        )
+
+
+def _verify_result(line: str, invitation: wire.Invitation) -> dict[str, Any]:
+    keys = {party.node: bytes.fromhex(party.verify_key) for party in invitation.parties}
+    with contextlib.suppress(msgspec.DecodeError):
+        signed = msgspec.json.decode(line, type=wire.SignedResult)
+        if len(wire.signers_of(signed, keys)) > invitation.degree:
+            result: dict[str, Any] = json.loads(bytes(signed.result))
+            if result["committee"] == invitation.committee and DIGESTS in result:
+                return result
+    raise TransportError(
+        f"the statement is no market result that more than {invitation.degree} parties have signed"
+    )
+
+
+def _open_trade(entry: TradeEntry, seeds: Sequence[Mapping[Members, bytes]]) -> StatementTrade:
+    padded, session = bytes.fromhex(entry.padded), bytes.fromhex(entry.session)
+    for master_seeds in seeds:
+        units = remove_pad(padded, session, entry.input_size, master_seeds)
+        if abs(units) <= _TRADE_UNITS_MAX:
+            quantity = units / Decimal(entry.trade_scale)
+            price = Decimal(entry.price)
+            return StatementTrade(entry.round, entry.time, quantity, price, quantity * price)
+    advice = "give the key file with which the orders were sent, with --keys"
+    raise ConfigError([Finding(f"round {entry.round}", "no key opens its trade", advice)])
+
+
+def _add(values: Iterable[Decimal]) -> Decimal:
+    return sum(values, Decimal(0))

@@ -1,0 +1,1 @@
+"""``veilgrid study market``: a screened market with simulated participants and manipulators."""

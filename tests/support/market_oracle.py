@@ -1,0 +1,167 @@
+"""The flags of a market round in floating point and plain loops, as an oracle for the MPC program.
+
+The rules are those of docs/protocols/analytics.md, section 6.6, with the default parameters.
+"""
+
+from dataclasses import dataclass
+from fractions import Fraction
+
+import numpy as np
+import numpy.typing as npt
+
+from veilgrid.analytics.market.auction import TRADE_REDUCTION, ClearingPrice
+from veilgrid.analytics.market.counterfactual_price import SupplyDemandCurves
+from veilgrid.analytics.market.flag_reasons import Flag
+from veilgrid.analytics.market.order_book import OrderBook, cap_fixed_point, side_profile
+from veilgrid.analytics.market.screening_rules import DEFAULT_RULES
+from veilgrid.grid.network import Floats
+
+PRICE_SCORE = 6.0
+_MAD_TO_SD = 1.4826
+
+
+def expected_flags(
+    book: OrderBook, clearing: ClearingPrice, sample_seed: int = 0, origin: int = 0
+) -> set[tuple[str, str]]:
+    """Return participant and kind of all flags; the book's prices are ticks plus ``origin``."""
+    price = float(clearing.price + origin) if clearing.volume else None
+    flags = [*_flag_wash_trades(book), *_flag_pivotal(book, clearing.volume * book.quantity_unit)]
+    flags += _flag_withholding(book, price, clearing.rule == TRADE_REDUCTION)
+    for is_buy in (True, False):
+        flags += _flag_oversized(book, is_buy, sample_seed)
+        flags += _flag_price_outliers(book, _summarise_side(book, is_buy))
+    effective = cap_fixed_point(book, sample_seed)
+    curves = SupplyDemandCurves(book.prices.astype(np.int64), effective, book.is_buy, clearing.rule)
+    for name, median in find_high_sellers(book).items() if price is not None else ():
+        rows = np.flatnonzero((np.array(book.participants) == name) & ~book.is_buy)
+        otherwise = curves.counterfactual_price(rows, Fraction(median))
+        if otherwise is not None and 20 * (Fraction(price) - otherwise) > abs(price):
+            flags.append(Flag(name, "conduct-impact", ""))
+    return {(flag.participant, flag.kind) for flag in flags}
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class _Side:
+    """Participants of one side that offer something, with their total quantities."""
+
+    names: list[str]
+    rows: list[npt.NDArray[np.intp]]
+    totals: Floats
+    capabilities: Floats
+
+
+def _summarise_side(book: OrderBook, is_buy: bool) -> _Side:
+    grouped: dict[str, list[int]] = {}
+    for row in np.flatnonzero((book.is_buy == is_buy) & (book.quantities > 0)):
+        grouped.setdefault(book.participants[int(row)], []).append(int(row))
+    rows = [np.array(indices, np.intp) for indices in grouped.values()]
+    totals = np.array([book.quantities[indices].sum() for indices in rows])
+    capabilities = np.array([book.capabilities[indices].max() for indices in rows])
+    return _Side(list(grouped), rows, totals, capabilities)
+
+
+def _median_prices(book: OrderBook, side: _Side) -> Floats:
+    """Return the median price of each participant's orders."""
+    medians = book.prices[[rows[0] for rows in side.rows]]
+    for index, rows in enumerate(side.rows):
+        if len(rows) > 1:
+            medians[index] = np.median(book.prices[rows])
+    return medians
+
+
+def _flag_oversized(book: OrderBook, is_buy: bool, sample_seed: int) -> list[Flag]:
+    flags, groups, profile = [], book.groups, side_profile(book, is_buy, sample_seed, DEFAULT_RULES)
+    side_groups = groups.on_side(is_buy).tolist()
+    ordered = np.bincount(groups.group_of_order, book.quantities, len(groups.group_owners))
+    side_total = float(ordered[side_groups].sum())
+    for group in side_groups:
+        name, total = book.names[groups.group_owners[group]], book.totals[group]
+        capability = int(groups.group_capabilities[group])
+        is_over = 0 <= capability < total
+        if profile is not None and (capability < 0 or is_over) and profile.is_outlier(total):
+            reason = f"{100 * ordered[group] / side_total:.0f} % of its side, far above the others"
+            flags.append(Flag(name, "spoof", reason))
+        if is_over:
+            reason = (
+                f"orders {ordered[group]:g} with a capability of "
+                f"{capability * book.quantity_unit:g}"
+            )
+            flags.append(Flag(name, "out-of-capability", reason))
+    return flags
+
+
+def _flag_price_outliers(book: OrderBook, side: _Side) -> list[Flag]:
+    if len(side.names) < 4:
+        return []
+    prices = _median_prices(book, side)
+    median = float(np.median(prices))
+    deviation = max(
+        _MAD_TO_SD * float(np.median(np.abs(prices - median))), 0.02 * abs(median), 1e-12
+    )
+    return [
+        Flag(side.names[k], "outlier", f"price {prices[k]:g}, the median is {median:g}")
+        for k in np.flatnonzero(np.abs(prices - median) / deviation > PRICE_SCORE)
+    ]
+
+
+def _flag_wash_trades(book: OrderBook) -> list[Flag]:
+    best: dict[str, list[float]] = {}
+    for row, name in enumerate(book.participants):
+        if book.fixed_point_quantities[row] > 0:
+            bounds = best.setdefault(name, [-np.inf, np.inf])
+            if book.is_buy[row]:
+                bounds[0] = max(bounds[0], float(book.prices[row]))
+            else:
+                bounds[1] = min(bounds[1], float(book.prices[row]))
+    return [
+        Flag(name, "wash", f"buys up to {buys:g} and sells from {sells:g}")
+        for name, (buys, sells) in best.items()
+        if buys >= sells
+    ]
+
+
+def _flag_withholding(book: OrderBook, price: float | None, is_strict: bool) -> list[Flag]:
+    if price is None:
+        return []
+    flags, groups = [], book.groups
+    for group in groups.on_side(False).tolist():
+        capability, total = int(groups.group_capabilities[group]), book.totals[group]
+        if capability <= 0 or not 0 < 2 * total < capability:
+            continue
+        rows = groups.rows(group)
+        lowest_price = float(book.prices[rows[book.fixed_point_quantities[rows] > 0]].min())
+        if lowest_price < price or (lowest_price == price and not is_strict):
+            reason = (
+                f"offers {total * book.quantity_unit:g} of {capability * book.quantity_unit:g} "
+                "although it would gain"
+            )
+            flags.append(Flag(book.names[groups.group_owners[group]], "withholding", reason))
+    return flags
+
+
+def _flag_pivotal(book: OrderBook, volume: float) -> list[Flag]:
+    """Flag the sellers without whom the traded volume could not be supplied."""
+    groups = book.groups
+    sellers = groups.on_side(False).tolist()
+    side_total = sum(book.totals[group] for group in sellers)
+    share = max(Fraction(1, 50), Fraction(3, max(len(sellers), 1)))
+    return [
+        Flag(
+            book.names[groups.group_owners[group]], "pivotal", "without it demand could not be met"
+        )
+        for group in sellers
+        if book.totals[group] > side_total * share
+        and (side_total - book.totals[group]) * book.quantity_unit < volume * (1 - 1e-12)
+    ]
+
+
+def find_high_sellers(book: OrderBook) -> dict[str, float]:
+    """Map each seller that asks far more than the others to the sellers' median price."""
+    sellers = _summarise_side(book, False)
+    if len(sellers.names) < 4:
+        return {}
+    prices = _median_prices(book, sellers)
+    median = float(np.median(prices))
+    deviation = _MAD_TO_SD * float(np.median(np.abs(prices - median)))
+    limit = median + max(3 * deviation, 0.5 * abs(median))
+    return {sellers.names[k]: median for k in np.flatnonzero(prices > limit)}
