@@ -46,6 +46,7 @@ nav:
       - Bundled scenarios: scenarios/README.md
       - Private statistics: docs/committee.md
       - Virtual power plant: docs/power-plant.md
+      - Local market: docs/market.md
   - Reference:
       - Commands: docs/cli.md
       - Settings: docs/settings.md
