@@ -39,7 +39,6 @@ from veilgrid.mpc.inputs.batch import cleartext_batch
 from veilgrid.mpc.session.run_local_batch import bulk_round
 
 STEP = 1e-6
-SHARE = DEFAULT_RULES.exact_size_share
 
 
 def book_of(orders: list[tuple[int, bool, int, int, int]]) -> OrderBook:
@@ -131,7 +130,7 @@ def test_borderline_outliers_are_the_same_on_shares(
         mpc, layout, encode_orders(layout, np.full(len(sizes), 5), book.fixed_point_quantities)
     )
     before = before_clearing(mpc, batch, book)
-    common = compute_profile(sizes, 0, 1, SHARE)
+    common = compute_profile(sizes, 0, 1, DEFAULT_RULES)
     right = {k for k, size in enumerate(sizes) if common.is_outlier(size)}
     flagged = {k for k, kind in before.flags if kind == "spoof"}
     assert flagged == right - ({len(steps)} if proof > 0 else set())
@@ -275,7 +274,7 @@ def test_the_size_profile_is_the_median_and_the_median_deviation_of_logarithms(
     sizes: list[int],
 ) -> None:
     """The integer rule agrees with floating point if all sizes are within the classes."""
-    profile = compute_profile(sizes, 0, 1, SHARE)
+    profile = compute_profile(sizes, 0, 1, DEFAULT_RULES)
     mean = sum(sizes) / len(sizes)
     if not mean or min(sizes) < mean * 2**-11.5:
         return
@@ -288,9 +287,9 @@ def test_the_size_profile_is_the_median_and_the_median_deviation_of_logarithms(
     limit = max(3.5 * max(1.4826 * away / 4 * np.log(2), 0.25), 0)
     for size in sizes:
         distance = np.log(size / mean) - middle / 4 * np.log(2)
-        is_large = size / sum(sizes) > market_share_limit(len(sizes), SHARE)
+        is_large = size / sum(sizes) > market_share_limit(len(sizes), DEFAULT_RULES)
         if profile.is_outlier(size):
-            assert size / sum(sizes) >= market_share_limit(len(sizes), SHARE) * (1 - 1e-3)
+            assert size / sum(sizes) >= market_share_limit(len(sizes), DEFAULT_RULES) * (1 - 1e-3)
             assert distance > limit - 3.5 * 1.4826 * 1.6 * np.log(2) / 4 - 0.5
         elif is_large and size > sum(sizes) * 0.02 * (1 + 1e-3):
             assert distance < limit + 3.5 * 1.4826 * 1.6 * np.log(2) / 4 + 0.5
@@ -298,7 +297,7 @@ def test_the_size_profile_is_the_median_and_the_median_deviation_of_logarithms(
 
 def test_the_cap_is_twice_the_median_participant_within_one_class() -> None:
     sizes = [1_000_000] * 59 + [40_000_000]
-    profile = compute_profile(sizes, 0, 0, SHARE)
+    profile = compute_profile(sizes, 0, 0, DEFAULT_RULES)
     assert profile.is_outlier(40_000_000)
     assert not profile.is_outlier(1_000_000)
     assert 2e6 / 2**0.13 <= profile.cap <= 2e6 * 2**0.13

@@ -127,7 +127,7 @@ def test_flags_caps_weights_and_trades_equal_those_of_the_command() -> None:
 def test_flags_with_hidden_sides_equal_the_oracle(rule: str) -> None:
     """Sources buy, sell, send an empty order or send nothing."""
     rng, kinds = np.random.default_rng(1), set()
-    file = market_of(16, {}, screen=True, rule=rule).file
+    file = market_of(16, {}, screen=True, rule=rule, size_multiple=1e6).file
     for _ in range(sweep_size(25, 500)):
         book = {}
         for row in np.flatnonzero(rng.random(16) < 0.9):
@@ -191,6 +191,16 @@ def test_an_observer_of_all_opened_values_cannot_tell_the_sides_of_flagged_sourc
         (f"meter-{k}", kind) for k in (0, 1) for kind in ("spoof", "outlier")
     }
     assert opened_values(file, book) == opened_values(file, swapped)
+
+
+def test_widely_varying_sizes_do_not_hide_an_oversized_order() -> None:
+    """The spread of logarithms is that of real homes, most of which use little at any time."""
+    sizes = np.geomspace(0.05, 5, 64).round(3).tolist()
+    book = {f"meter-{k}": Order(size, 100) for k, size in enumerate(sizes)}
+    book |= {"meter-64": Order(12, 100), "meter-65": Order(-1, 50)}
+    for rules, expected in (({}, {("meter-64", "spoof")}), ({"size_multiple": 1e6}, set())):
+        result, _ = CleartextMarket(market_of(66, {}, screen=True, **rules).file).clear(book)
+        assert flags_of(result) == expected
 
 
 def test_an_order_beyond_its_bounds_lowers_the_weight() -> None:

@@ -106,7 +106,7 @@ class QueryDefinition(msgspec.Struct, frozen=True, kw_only=True):
         For ``market``: the price range and the tick size.
     rule
         For ``market``: the pricing rule; if empty, it is selected from the number of sources.
-    screen, price_score, size_share, penalty, mild_penalty, recovery
+    screen, price_score, size_share, size_multiple, penalty, mild_penalty, recovery
         For ``market``: whether orders are flagged, capped and weighted, and by which
         :class:`~veilgrid.analytics.market.screening_rules.ScreeningRules`.
     network, quantity_unit
@@ -145,6 +145,7 @@ class QueryDefinition(msgspec.Struct, frozen=True, kw_only=True):
     screen: bool | None = None
     price_score: float | None = None
     size_share: float | None = None
+    size_multiple: float | None = None
     penalty: float | None = None
     mild_penalty: float | None = None
     recovery: float | None = None

@@ -38,6 +38,7 @@ def clear_market(
     transfers: "TableLike | None" = None,
     price_score: float | None = None,
     size_share: float | None = None,
+    size_multiple: float | None = None,
     penalty: float | None = None,
     mild_penalty: float | None = None,
     recovery: float | None = None,
@@ -68,9 +69,10 @@ def clear_market(
         round. Orders then need a ``bus``, and quantities are in MW.
     transfers
         A table of side payments (``payer``, ``payee``, ``amount``) to screen for payment cycles.
-    price_score, size_share
-        The robust z-score above which a price is an outlier (default 6), and the share of its side
-        up to which a participant is never oversized (0.02).
+    price_score, size_share, size_multiple
+        The robust z-score above which a price is an outlier (default 6), the share of its side
+        up to which a participant is never oversized (0.02), and the multiple of the median quantity
+        from which it otherwise always is (none).
     penalty, mild_penalty, recovery
         The factors on a weight after a serious flag (default 0.1), after another flag (0.5), and
         after a round without a penalty (1.2).
@@ -90,6 +92,7 @@ def clear_market(
     screening, errors = _build_rules(
         price_score=price_score,
         size_share=size_share,
+        size_multiple=size_multiple,
         penalty=penalty,
         mild_penalty=mild_penalty,
         recovery=recovery,

@@ -6,7 +6,6 @@ with the thresholds of ``size_threshold_tables.py``.
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from fractions import Fraction
 
 import numpy as np
 
@@ -18,6 +17,7 @@ from veilgrid.analytics.market.order_shares import (
     select_orders,
     split_shares,
 )
+from veilgrid.analytics.market.screening_rules import ScreeningRules
 from veilgrid.analytics.market.size_threshold_tables import (
     CAP_BIDDERS_MIN,
     DEVIATION_MAX,
@@ -51,8 +51,6 @@ class _Side:
         Its total quantity.
     sample, sampled_bidders
         The groups from which the typical size is estimated, and how many of them bid: (1,).
-    share
-        The ``size_share`` of the screening rules.
     """
 
     groups: Integers
@@ -60,7 +58,7 @@ class _Side:
     total: Shares
     sample: Integers
     sampled_bidders: Shares
-    share: Fraction
+    rules: ScreeningRules
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -85,12 +83,12 @@ def screen_sizes(
     groups: OrderGroups,
     bidders: Sequence[Bidders],
     totals: Shares,
-    share: Fraction,
+    rules: ScreeningRules,
     sample_seed: int,
 ) -> MpcCoroutine[SizeScreening]:
     """Compare each group's total quantity with the others on its side and with its capability."""
     sides = [
-        _describe_side(groups, side, totals, share, sample_seed)
+        _describe_side(groups, side, totals, rules, sample_seed)
         for side in bidders
         if side.count >= SIDE_PARTICIPANTS_MIN
     ]
@@ -115,7 +113,7 @@ def screen_sizes(
 
 
 def _describe_side(
-    groups: OrderGroups, bidders: Bidders, totals: Shares, share: Fraction, sample_seed: int
+    groups: OrderGroups, bidders: Bidders, totals: Shares, rules: ScreeningRules, sample_seed: int
 ) -> _Side:
     order_count = int((groups.is_buy == bidders.buys).sum())
     bound = totals.bound // groups.size_max * order_count
@@ -126,7 +124,7 @@ def _describe_side(
         total=totals[bidders.groups].sum().with_bound(bound),
         sample=bidders.groups[positions],
         sampled_bidders=bidders.is_bidding[positions].sum(),
-        share=share,
+        rules=rules,
     )
 
 
@@ -146,7 +144,7 @@ def _find_outliers(
     ]
     is_outlier = yield from is_negative_in_chunks(mpc, concatenate(headroom))
     return is_outlier, [
-        (side, median_class.weighted_sum(cap_table(side.count, side.share)))
+        (side, median_class.weighted_sum(cap_table(side.count, side.rules)))
         for side, median_class in zip(sides, median_classes, strict=True)
     ]
 
@@ -214,10 +212,10 @@ def _outlier_thresholds(
 ) -> MpcCoroutine[list[Shares]]:
     """Return each side's outlier threshold, in that side's scale."""
     rows = [
-        apply_public_matrix(np.array(threshold_table(side.count, side.share), np.int64), deviation)
+        apply_public_matrix(np.array(threshold_table(side.count, side.rules), np.int64), deviation)
         for side, deviation in zip(sides, deviations, strict=True)
     ]
-    maxima = [max(max(row) for row in threshold_table(side.count, side.share)) for side in sides]
+    maxima = [max(max(row) for row in threshold_table(side.count, side.rules)) for side in sides]
     selected = yield from mpc.inner_product(
         concatenate(median_classes),
         concatenate([row.with_bound(bound) for row, bound in zip(rows, maxima, strict=True)]),

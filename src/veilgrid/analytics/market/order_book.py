@@ -94,7 +94,7 @@ def side_profile(
     if len(groups) < SIDE_PARTICIPANTS_MIN:
         return None
     sizes = [book.totals[int(group)] for group in groups]
-    return compute_profile(sizes, sample_seed, int(is_buy), rules.exact_size_share)
+    return compute_profile(sizes, sample_seed, int(is_buy), rules)
 
 
 def cap_fixed_point(

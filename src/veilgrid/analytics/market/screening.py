@@ -88,7 +88,7 @@ def screen_orders(
     sample_seed = (yield from mpc.coin()) if isinstance(mpc, Engine) else 0
     bidders = yield from find_bidders(mpc, groups, totals)
     sizes, prices, is_wash = yield from run_concurrently(
-        screen_sizes(mpc, groups, bidders, totals, rules.exact_size_share, sample_seed),
+        screen_sizes(mpc, groups, bidders, totals, rules, sample_seed),
         screen_prices(mpc, groups, bidders, ticks, price_origin, rules.price_score, sample_seed),
         _flag_wash_trades(mpc, groups, quantities, ticks),
     )
@@ -216,7 +216,7 @@ def _flag_pivotal(
     """Return shared bits for the sellers that are indispensable and above their share."""
     sellers, totals = screening.sellers, screening.totals
     total = totals[sellers.groups].sum()
-    share = market_share_limit(sellers.count, screening.rules.exact_size_share)
+    share = market_share_limit(sellers.count, screening.rules)
     by_share = total * (share.numerator * weight_scale)
     by_need = (total * weight_scale - volume) * share.denominator
     increase = yield from mpc.select_if_negative(by_share - by_need, by_need - by_share)

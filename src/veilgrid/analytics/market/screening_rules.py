@@ -29,6 +29,7 @@ UNPENALISED_KINDS: Final = frozenset({"pivotal"})
 _RANGES: Final = {
     "price_score": (1.0, 50.0, 1),
     "size_share": (0.0, 1.0, 3),
+    "size_multiple": (2.0, 1e6, None),
     "penalty": (0.0, 1.0, None),
     "mild_penalty": (0.0, 1.0, None),
     "recovery": (1.0, 50.0, None),
@@ -46,6 +47,9 @@ class ScreeningRules:
         The robust z-score above which a participant's price is an outlier.
     size_share
         A participant with at most this share of its side is never oversized or pivotal.
+    size_multiple
+        Beyond that share, about this multiple of its side's median quantity is oversized, however
+        widely the quantities vary. The default is too large to have an effect.
     penalty, mild_penalty
         The factors on a weight after a serious flag and after any other one.
     recovery
@@ -54,6 +58,7 @@ class ScreeningRules:
 
     price_score: float = 6.0
     size_share: float = 0.02
+    size_multiple: float = 1e6
     penalty: float = 0.1
     mild_penalty: float = 0.5
     recovery: float = 1.2

@@ -1,7 +1,6 @@
 """Threshold tables that define when a participant's total quantity is too large [analytics 6.7].
 
-This module only holds the thresholds and their statistics; ``flag_sizes.py`` raises the flags. A
-``share`` is the ``size_share`` of the screening rules.
+This module only holds the thresholds and their statistics; ``flag_sizes.py`` raises the flags.
 
 A participant's size is quantised to classes a quarter of an octave wide, relative to the mean of
 its side (buyers or sellers). The median class and the median absolute deviation are estimated from
@@ -13,10 +12,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from fractions import Fraction
 from functools import cache, lru_cache
-from math import ceil, log
+from math import ceil, floor, log, log2
 from typing import Final
 
 from veilgrid.analytics.market.order_groups import sample_positions
+from veilgrid.analytics.market.screening_rules import ScreeningRules
 
 SCALE_BITS: Final = 16
 EDGE_COUNT: Final = 68
@@ -42,9 +42,9 @@ _THRESHOLD_CLASS_MAX: Final = 76
 RECIPROCAL_BITS: Final = 8
 
 
-def market_share_limit(count: int, share: Fraction) -> Fraction:
+def market_share_limit(count: int, rules: ScreeningRules) -> Fraction:
     """Return the largest share of a side that one of so many bidders may have."""
-    return max(share, Fraction(MEAN_SHARE_MULTIPLE, max(count, 1)))
+    return max(rules.exact_size_share, Fraction(MEAN_SHARE_MULTIPLE, max(count, 1)))
 
 
 def class_edge(class_index: float) -> int:
@@ -58,25 +58,28 @@ def class_edges() -> tuple[int, ...]:
     return tuple(class_edge(class_index) for class_index in range(EDGE_COUNT))
 
 
-def _outlier_distance(deviation: int) -> int:
+def _outlier_distance(deviation: int, rules: ScreeningRules) -> int:
     """Return how many classes above the median an outlier begins, given the deviation."""
     log_sd = max(_MAD_TO_SD * deviation * _LOG_CLASS_WIDTH, _LOG_SD_MIN)
-    return ceil(OUTLIER_SCORE * log_sd / _LOG_CLASS_WIDTH)
+    by_spread = ceil(OUTLIER_SCORE * log_sd / _LOG_CLASS_WIDTH)
+    return min(by_spread, floor(4 * log2(rules.size_multiple)))
 
 
-def _scaled_share_limit(count: int, share: Fraction) -> int:
+def _scaled_share_limit(count: int, rules: ScreeningRules) -> int:
     """Return the share one participant may have, as a scaled multiple of the mean."""
-    return int(market_share_limit(count, share) * (count << SCALE_BITS))
+    return int(market_share_limit(count, rules) * (count << SCALE_BITS))
 
 
 @lru_cache
-def threshold_table(count: int, share: Fraction) -> tuple[tuple[int, ...], ...]:
+def threshold_table(count: int, rules: ScreeningRules) -> tuple[tuple[int, ...], ...]:
     """Return outlier thresholds as scaled multiples of the mean, by median class and deviation."""
-    threshold_min = _scaled_share_limit(count, share)
+    threshold_min = _scaled_share_limit(count, rules)
     return tuple(
         tuple(
             max(
-                class_edge(min(median_class + _outlier_distance(deviation), _THRESHOLD_CLASS_MAX)),
+                class_edge(
+                    min(median_class + _outlier_distance(deviation, rules), _THRESHOLD_CLASS_MAX)
+                ),
                 threshold_min,
             )
             for deviation in range(DEVIATION_MAX + 1)
@@ -86,9 +89,9 @@ def threshold_table(count: int, share: Fraction) -> tuple[tuple[int, ...], ...]:
 
 
 @lru_cache
-def cap_table(count: int, share: Fraction) -> tuple[int, ...]:
+def cap_table(count: int, rules: ScreeningRules) -> tuple[int, ...]:
     """Return an outlier's cap as a scaled multiple of the mean, by median class."""
-    cap_max = _scaled_share_limit(count, share)
+    cap_max = _scaled_share_limit(count, rules)
     typical = (
         round(CAP_MULTIPLE * class_edge(median_class - 0.5))
         for median_class in range(EDGE_COUNT + 1)
@@ -120,23 +123,23 @@ class SizeProfile:
     deviation: int
     count: int
     total: int
-    share: Fraction
+    rules: ScreeningRules
 
     def is_outlier(self, size: int) -> bool:
         """Return whether a participant of this size is an outlier."""
-        limit = threshold_table(self.count, self.share)[self.median_class][self.deviation]
+        limit = threshold_table(self.count, self.rules)[self.median_class][self.deviation]
         return size * self.count << SCALE_BITS > self.total * limit
 
     @property
     def cap(self) -> int:
         """The cap of an outlier, in fixed-point units, rounded as on shares."""
         shift, factor = reciprocal(self.count)
-        scaled = self.total * cap_table(self.count, self.share)[self.median_class]
+        scaled = self.total * cap_table(self.count, self.rules)[self.median_class]
         return (scaled >> (SCALE_BITS + shift)) * factor >> RECIPROCAL_BITS
 
 
 def compute_profile(
-    sizes: Sequence[int], sample_seed: int, side: int, share: Fraction
+    sizes: Sequence[int], sample_seed: int, side: int, rules: ScreeningRules
 ) -> SizeProfile:
     """Compute the size profile of a side in cleartext."""
     count, total = len(sizes), sum(sizes)
@@ -146,4 +149,4 @@ def compute_profile(
     half = (len(classes) + 1) // 2
     median_class = classes[half - 1]
     deviation = sorted(abs(value - median_class) for value in classes)[half - 1]
-    return SizeProfile(median_class, min(deviation, DEVIATION_MAX), count, total, share)
+    return SizeProfile(median_class, min(deviation, DEVIATION_MAX), count, total, rules)

@@ -45,6 +45,7 @@ _KEYS_BY_OPTION: Final = {
     "price-step": "price_step",
     "price-score": "price_score",
     "size-share": "size_share",
+    "size-multiple": "size_multiple",
     "mild-penalty": "mild_penalty",
     "quantity-unit": "quantity_unit",
 }

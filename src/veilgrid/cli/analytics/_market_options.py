@@ -12,6 +12,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 _HELP: Final = {
     "price_score": "Robust z-score above which a market participant's price is an outlier.",
     "size_share": "Share of its side of the market up to which a participant is never oversized.",
+    "size_multiple": "Multiple of the median quantity from which an order is always oversized.",
     "penalty": "Factor on a participant's weight after a serious flag, such as spoofing.",
     "mild_penalty": "Factor on a participant's weight after another flag, such as an outlier.",
     "recovery": "Factor on a participant's weight after a round without a penalty.",

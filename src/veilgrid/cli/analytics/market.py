@@ -17,7 +17,12 @@ from veilgrid.analytics.api.market import RULES, clear_market
 from veilgrid.analytics.api.results import MarketResult
 from veilgrid.analytics.market.order_book import cap_quantities
 from veilgrid.analytics.market.orders import Orders, quantise_orders
-from veilgrid.analytics.market.screening_rules import DEFAULT_RULES, WEIGHT_SCALE, ScreeningRules
+from veilgrid.analytics.market.screening_rules import (
+    DEFAULT_RULES,
+    PARAMETERS,
+    WEIGHT_SCALE,
+    ScreeningRules,
+)
 from veilgrid.cli.analytics._market_options import add_screening_options
 from veilgrid.cli.analytics._output import SEED_HELP, print_rows, terminal_observer
 from veilgrid.cli.failure import fail_with
@@ -84,8 +89,8 @@ def market(bids: tuple[Path, ...], out: Path | None, as_json: bool, **options: A
         with terminal_observer("market") as observer:
             result = clear_market(bids, observer=observer, **options)
         orders = result.plot_data
-        share = options["size_share"]
-        rules = DEFAULT_RULES if share is None else ScreeningRules(size_share=share)
+        given = {name: options[name] for name in PARAMETERS if options[name] is not None}
+        rules = ScreeningRules(**given)
         page = _write_page(result, orders, rules, bids[-1].stem, out) if out and orders else None
     except VeilgridError as error:
         fail_with(error, as_json=as_json)

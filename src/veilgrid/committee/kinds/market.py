@@ -15,8 +15,12 @@ from veilgrid.errors import Finding, InputError
 from veilgrid.mpc.session.messages import CommitteeTerms
 from veilgrid.tables.reader import format_names
 
-SERVICE_RULES: Final = ScreeningRules(size_share=0.0)
-"""The service's defaults. A fixed share would exempt each member of a cartel in a large market."""
+SERVICE_RULES: Final = ScreeningRules(size_share=0.0, size_multiple=10.0)
+"""The service's defaults.
+
+A fixed share would exempt each member of a cartel in a large market, and the loads of real homes
+vary so widely that their spread alone would exempt any order that a connection allows.
+"""
 
 _UNSCREENED_WARNING: Final = (
     "the market screens no orders; --screen flags manipulation, caps oversized orders and lowers "

@@ -31,6 +31,7 @@ _PARAMETERS: Final = {
     "recovery": "recovery in a clean round",
     "price_score": "z-score of a price outlier",
     "size_share": "share that is never oversized",
+    "size_multiple": "multiple of the median that is oversized",
 }
 
 
@@ -94,7 +95,6 @@ def _key_figures(summary: _Json) -> list[KeyFigure]:
             f"in any round; {_percent(summary['honest_flagged_share_per_round'])} in one",
             "good" if flagged <= _FLAGGED_MAX else "bad",
         ),
-        KeyFigure("Manipulators flagged", _percent(summary["manipulators_flagged_share"])),
         KeyFigure("Price rise by an informed cartel", f"{shift:.2f} ct/kWh", "despite screening"),
         KeyFigure(
             "Median latency",

@@ -26,6 +26,7 @@ PARAMETER_VALUES: Final = {
     "recovery": (1.0, 3.0),
     "price_score": (3.0, 12.0),
     "size_share": (0.02, 0.1),
+    "size_multiple": (3.0,),
 }
 """The values of each parameter that are tried besides its default."""
 RESALE_CT: Final = 8.0
