@@ -13,7 +13,7 @@ for ``storm_steps`` events.
 
 import hashlib
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final
@@ -266,7 +266,7 @@ def simulate_day(
 
 
 def common_checkers(
-    membership: LedgerMembership, faults: Faults, canaries: dict[str, float]
+    membership: LedgerMembership, faults: Faults, canaries: Mapping[str, float | bytes]
 ) -> list[Checker]:
     """Return the checks that honest validators agree and lose nothing, and that no secret leaks."""
     adversaries = {adversary.node for adversary in faults.liar}

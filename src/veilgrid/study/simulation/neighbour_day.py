@@ -5,6 +5,7 @@ that were injected. A *step* in the faults is an iteration.
 """
 
 import random
+import struct
 from collections.abc import Sequence
 from functools import partial
 from typing import Any
@@ -193,7 +194,13 @@ def simulate_neighbour_day(
         elif liar is not None and liar.kind != "silent":
             factory = add_adversary(factory, name, membership, seed, adversaries)
         factories[name] = factory
-    checkers = [*common_checkers(membership, faults, costs), observer]
+    # Four bytes of a single-precision number would occur by chance among so many doubles.
+    canaries = {
+        f"{name} ({order})": struct.pack(f"{order}d", cost)
+        for name, cost in costs.items()
+        for order in "<>"
+    }
+    checkers = [*common_checkers(membership, faults, canaries), observer]
     world = World(factories, seed, faults.network_faults, messages=MESSAGES, checkers=checkers)
     violations = run_world(world, faults, step_max, observer.is_over, checkers)
     result = next(iter(observer.results.values()), None)
