@@ -155,8 +155,13 @@ def test_the_measured_frequency_response_is_the_energy_that_the_batteries_gave()
 
 
 def test_a_single_report_is_not_revealed() -> None:
-    service = make_plant(np.full(6, 5.0), np.full(6, 0.1))
-    (delivery,) = make_call(service, [0.5] + [None] * 5)["deliveries"]
+    """Nothing in the result depends on it, not even the statement that has learnt from the call."""
+    first, second = (
+        make_call(make_plant(np.full(6, 5.0), np.full(6, 0.1)), [fulfilment] + [None] * 5)
+        for fulfilment in (0.5, 1.0)
+    )
+    assert first == second
+    (delivery,) = first["deliveries"]
     assert (delivery["reports"], delivery["delivered_kw"]) == (1, None)
     assert not delivery["is_delivered"]
 

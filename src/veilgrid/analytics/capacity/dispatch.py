@@ -64,7 +64,7 @@ class CallBook(msgspec.Struct, frozen=True):
     Attributes
     ----------
     last_id
-        The last request that was accepted or rejected, so that none can be replayed.
+        The last request that was decided at its own time; no earlier one is accepted after it.
     accepted_count
         The number of calls accepted so far.
     """

@@ -329,6 +329,8 @@ class PlantRound:
                 for part in ("delivered", "activation")
             ]
             totals = yield from mpc.open(concatenate(sums))
+        else:  # Learning from so few reports would reveal them in the next statement.
+            has_reported[:] = 0
         delivery = _describe_delivery(call, reports, totals, self._plant.scale)
         if call.droop is None:
             fulfilments = multiply_by_public(batch.number(f"{direction} fulfilment"), has_reported)
