@@ -119,6 +119,11 @@ def _build_market_query(file: SingleQueryFile, _terms: CommitteeTerms) -> Market
             f"the network's loads violate a limit without any trade ({violations[0]}); the trades "
             "of such an interval are neither split nor withheld"
         )
+    if network is not None and (exposed := network.find_exposed_buses(file.minimum)):
+        query.warnings.append(
+            f"fewer than {file.minimum} sources are at or behind bus {format_names(exposed)}; a "
+            "violation there reveals their side and about how much they would trade"
+        )
     return query
 
 

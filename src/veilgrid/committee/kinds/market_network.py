@@ -120,6 +120,12 @@ class SharedNetworkCheck:
         """Return the limits that the loads violate without any trade."""
         return check_ac_limits(self._loaded.network, self._active, self._reactive).findings
 
+    def find_exposed_buses(self, count_min: int) -> list[str]:
+        """Return the buses whose branch feeds some sources, but fewer than ``count_min``."""
+        tree = self._loaded.network.tree
+        counts = tree.subtree @ np.bincount(self._buses, minlength=len(tree))
+        return [self.bus_names[bus] for bus in tree.order[1:] if 0 < counts[bus] < count_min]
+
     def terms(self, time_s: int, trade_scale: float) -> NetworkTerms:
         """Return the check for the interval that begins at a time, against all loads within it."""
         loaded = self._loaded
