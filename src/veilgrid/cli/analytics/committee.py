@@ -383,6 +383,8 @@ def _print_next_steps(folder: Path, plan: CommitteePlan, processes: list[Process
     command = f"veilgrid send {shlex.quote(str(invitation))}"
     if all(file.duration_s for file in split_queries(plan.file).values()):
         click.echo(f"`{command} --battery state.json` connects a battery")
+    elif file.function == MARKET:
+        click.echo(f"`{command} --buy 1 --price {file.price_upper:g}` sends an order")
     else:
         click.echo(f"`{command} --value 1.5` sends a reading")
 
