@@ -45,8 +45,11 @@ class Vtn:
         if token != f"Bearer {self.token_count}":
             return 401, {}
         if path == "/reports":
-            self.reports.append(json.loads(body))
-            return 201, self.reports[-1]
+            report = json.loads(body)
+            if any(report["reportName"] == other["reportName"] for other in self.reports):
+                return 409, {}  # OpenLEADR's names are unique among all clients.
+            self.reports.append(report)
+            return 201, report
         return 200, self.events if path == "/events" else [{"id": "p1", "programName": "street"}]
 
 

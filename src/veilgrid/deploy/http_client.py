@@ -24,8 +24,9 @@ _MESSAGE_KEYS: Final = ("detail", "message", "error_description", "error", "titl
 class ErrorResponse(TransportError):
     """A server answers with an error, and may ask for ``retry_after_s`` seconds of rest."""
 
-    def __init__(self, message: str, retry_after_s: float) -> None:
+    def __init__(self, message: str, retry_after_s: float, status: int | None = None) -> None:
         super().__init__(message)
+        self.status = status
         self.retry_after_s = retry_after_s
 
 
@@ -74,7 +75,8 @@ def fetch(
         with error:
             explanation = _without_secrets(_explanation(error), url, headers or {}, body)[:200]
         message = f"answers {error.code} {error.reason}" + (explanation and f": {explanation}")
-        raise ErrorResponse(message, _retry_after_s(error.headers.get("Retry-After", ""))) from None
+        retry_after_s = _retry_after_s(error.headers.get("Retry-After", ""))
+        raise ErrorResponse(message, retry_after_s, error.code) from None
     except http.client.IncompleteRead:
         raise TransportError("sent a truncated response") from None
     except (ValueError, http.client.InvalidURL):

@@ -10,6 +10,7 @@ import math
 import ssl
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
+from http import HTTPStatus
 from itertools import pairwise
 from typing import Any, Final
 from urllib.parse import urlencode
@@ -24,11 +25,18 @@ from veilgrid.deploy.daily.price_feeds import (
     parse_time,
     power_unit_factor,
 )
-from veilgrid.deploy.http_client import fetch
+from veilgrid.deploy.http_client import ErrorResponse, fetch
 
 LIMIT_TYPES: Final = "IMPORT_CAPACITY_LIMIT", "EXPORT_CAPACITY_LIMIT"
+SUBSCRIPTION_TYPES: Final = {
+    "IMPORT_CAPACITY_LIMIT": "IMPORT_CAPACITY_SUBSCRIPTION",
+    "EXPORT_CAPACITY_LIMIT": "EXPORT_CAPACITY_SUBSCRIPTION",
+}
+"""The subscribed capacity of each direction, which is its limit wherever no other is stated."""
 REQUEST_NAME: Final = "OpenADR"
-_FIRM_TYPE, _SHORTFALL_TYPE = "LOAD_SHED_DELTA_AVAILABLE", "DEMAND"
+_FIRM_TYPE: Final = "LOAD_SHED_DELTA_AVAILABLE"
+_SHORTFALL_TYPE: Final = "CAPACITY_LIMIT_SHORTFALL"
+"""A private payload type. The standard has none for this, and its ``DEMAND`` is the whole power."""
 _PAGE_SIZE: Final = 50
 _OBJECTS_MAX: Final = 10_000
 _DESCRIPTORS_MAX: Final = 100
@@ -53,6 +61,7 @@ class Ven:
     ) -> None:
         self._url, self._context, self._token = url.rstrip("/"), context, token
         self._target_type = target_type
+        self._can_filter_active = True
 
     def authenticate(self, client_id: str, secret: str, token_url: str = "") -> None:
         """Obtain a token with the OAuth 2 client credentials flow."""
@@ -65,8 +74,12 @@ class Ven:
         )
         self._token = json.loads(body)["access_token"]
 
-    def events(self, program_name: str, targets: Sequence[str], warn: _Warn) -> list[Any]:
+    def events(
+        self, program_name: str, targets: Sequence[str], warn: _Warn, *, is_active: bool = False
+    ) -> list[Any]:
         """Return a program's events that are untargeted or name a target, by priority.
+
+        With ``is_active``, the server is asked to leave out the events that are over.
 
         Raises
         ------
@@ -80,7 +93,7 @@ class Ven:
             raise ValueError(f"set program to one of the server's programs: {names}")
         _check_count(len(_descriptors(matches[0])), _DESCRIPTORS_MAX)
         ranked = []
-        for event in self._search("events", targets, programID=matches[0]["id"]):
+        for event in self._search_events(matches[0]["id"], targets, is_active=is_active):
             with _left_out_on_error(event, warn):
                 addressed = _target_names(event)
                 if not addressed or any(name in targets for name in addressed):
@@ -92,11 +105,24 @@ class Ven:
         return [event for _, event in sorted(ranked, key=lambda item: item[0])]
 
     def send_report(self, report: dict[str, Any]) -> None:
-        """Create a report on the server."""
+        """Create a report on the server, unless it has this report already."""
         headers = self._headers() | {"Content-Type": "application/json"}
-        fetch(
-            f"{self._url}/reports", self._context, headers=headers, body=json.dumps(report).encode()
-        )
+        body = json.dumps(report).encode()
+        try:
+            fetch(f"{self._url}/reports", self._context, headers=headers, body=body)
+        except ErrorResponse as error:
+            if error.status != HTTPStatus.CONFLICT:  # A report's name follows from its content.
+                raise
+
+    def _search_events(self, program: str, targets: Sequence[str], *, is_active: bool) -> list[Any]:
+        if is_active and self._can_filter_active:
+            try:
+                return self._search("events", targets, programID=program, active="true")
+            except ErrorResponse as error:
+                if error.status not in (HTTPStatus.BAD_REQUEST, HTTPStatus.UNPROCESSABLE_ENTITY):
+                    raise
+                self._can_filter_active = False  # OpenADR 3.0 has no such filter.
+        return self._search("events", targets, programID=program)
 
     def _headers(self) -> dict[str, str]:
         return {"Authorization": f"Bearer {self._token}"} if self._token else {}
@@ -145,11 +171,13 @@ def event_rates(
     until_s: float,
     convert: Callable[[list[Rate], str], list[Rate]],
     warn: _Warn,
+    client_name: str = "",
 ) -> list[Rate]:
     """Return the rates of one payload type that overlap a span, in the order of their events.
 
     An event with a ``duration`` ends then, and repeats its intervals if they are shorter.
     ``convert`` takes one event's rates and their unit, and may reject them with a ``ValueError``.
+    With a ``client_name``, starts are shifted as ``randomizeStart`` asks.
 
     Raises
     ------
@@ -159,12 +187,19 @@ def event_rates(
     converted, count = list[Rate](), 0
     for event in events:
         with _left_out_on_error(event, warn):
-            rates = _rates(event, payload_type, from_s, until_s, _RATES_MAX // 2)
+            shift = _random_shift(client_name, event) if client_name else 0.0
+            rates = _rates(event, payload_type, from_s, until_s, shift)
             count += len(rates)
             if rates := [rate for rate in rates if rate.start_s < until_s and rate.end_s > from_s]:
                 converted += convert(rates, _unit(event, payload_type))
         _check_count(count, _RATES_MAX)
     return converted
+
+
+def _random_shift(client_name: str, event: Any) -> float:
+    """Return a uniform number from -1 to 1, which is the same at every poll and after a restart."""
+    digest = hashlib.sha256(json.dumps([client_name, event["id"]]).encode()).digest()
+    return int.from_bytes(digest[:4], signed=True) / 2**31
 
 
 def _check_count(count: int, count_max: int) -> None:
@@ -173,8 +208,9 @@ def _check_count(count: int, count_max: int) -> None:
 
 
 def _rates(
-    event: Any, payload_type: str, from_s: float, until_s: float, count_max: int
+    event: Any, payload_type: str, from_s: float, until_s: float, shift: float
 ) -> list[Rate]:
+    count_max = _RATES_MAX // 2
     if not any(
         payload["type"] == payload_type
         for interval in event.get("intervals") or ()
@@ -182,7 +218,7 @@ def _rates(
     ):
         return []  # The times of an unrelated event need not be valid.
     rates, starts, last_s = list[Rate](), list[datetime](), -math.inf
-    for start, length_s, payloads in _intervals(event):
+    for start, length_s, payloads in _intervals(event, shift):
         starts.append(start)
         start_s = start.timestamp()
         last_s = max(last_s, start_s + length_s)
@@ -220,18 +256,25 @@ def _unit(event: Any, payload_type: str) -> str:
     return f"{descriptor.get('currency') or ''}/{unit}" if is_price else unit
 
 
-def _intervals(event: Any) -> Iterator[tuple[datetime, float, Any]]:
-    """Yield start, length and payloads; an interval without a start follows the one before."""
+def _intervals(event: Any, shift: float) -> Iterator[tuple[datetime, float, Any]]:
+    """Yield start, length and payloads; an interval without a start follows the one before.
+
+    Each start moves by ``shift`` times the last ``randomizeStart`` that came with a stated start.
+    """
+    spread_s = 0.0
     default = event.get("intervalPeriod") or {}
     previous: tuple[datetime, float] | None = None
     for interval in event["intervals"]:
         period = interval.get("intervalPeriod") or {}
         if period.get("start") and not _is_now(period["start"]):
             start = parse_time(period["start"])
+            if previous is None or period.get("randomizeStart"):
+                spread_s = _spread_s(period, default, start)
         elif previous is None:
             if not (stated := default.get("start") or period.get("start")):
                 raise ValueError("its first interval has no start")
             start = parse_time(event["createdDateTime"] if _is_now(stated) else stated)
+            spread_s = _spread_s(period, default, start)
         elif previous[1] == math.inf:
             continue  # It follows an interval without an end.
         else:
@@ -239,7 +282,17 @@ def _intervals(event: Any) -> Iterator[tuple[datetime, float, Any]]:
         if not (length := period.get("duration") or default.get("duration")):
             raise ValueError("an interval has no duration")
         previous = start, parse_duration_s(length, start)
-        yield *previous, interval["payloads"]
+        yield start + timedelta(seconds=round(shift * spread_s)), previous[1], interval["payloads"]
+
+
+def _spread_s(period: Any, default: Any, start: datetime) -> float:
+    """Return how far a start may be moved. An unusable value must not cost the event its limit."""
+    stated = str(period.get("randomizeStart") or default.get("randomizeStart") or "PT0S")
+    try:
+        spread_s = parse_duration_s(stated.removeprefix("-"), start)
+    except ValueError:
+        return 0.0
+    return spread_s if math.isfinite(spread_s) else 0.0
 
 
 def _is_now(start: str) -> bool:
@@ -264,11 +317,18 @@ def _target_names(event: Any) -> list[Any]:
 
 
 def event_limits(
-    events: Sequence[Any], unit: str, factor: float, start_s: float, end_s: float, warn: _Warn
+    events: Sequence[Any],
+    unit: str,
+    factor: float,
+    start_s: float,
+    end_s: float,
+    warn: _Warn,
+    client_name: str = "",
 ) -> list[Request]:
     """Return the import and export limits of events, which are ordered by priority, in a span.
 
     ``unit`` replaces that of the events, if it is not empty, and ``factor`` scales the values.
+    ``client_name`` selects this client's random starts.
     """
 
     def in_kw(rates: list[Rate], declared: str) -> list[Rate]:
@@ -277,7 +337,9 @@ def event_limits(
         scale = 1e3 * power_unit_factor(unit or declared) * factor
         return [rate._replace(value=scale * rate.value) for rate in known]
 
-    sides = [event_rates(events, kind, start_s, end_s, in_kw, warn) for kind in LIMIT_TYPES]
+    sides = [
+        event_rates(events, kind, start_s, end_s, in_kw, warn, client_name) for kind in LIMIT_TYPES
+    ]
     _check_count(sum(map(len, sides)), _LIMITS_MAX)
     edges = {min(max(s, start_s), end_s) for rates in sides for rate in rates for s in rate[:2]}
     requests: list[Request] = []
@@ -311,15 +373,25 @@ def flexibility_reports(
         for name, kw in (("shed", own.shed_kw), ("absorb", 0.0 - own.absorb_kw))
     ]
     descriptors = {_FIRM_TYPE: {"confidence": int(100 * confidence + 1e-9)}, "BASELINE": {}}
-    return _reports(events, client_name, "flexibility", descriptors, resources)
+    return _reports(events, client_name, "flexibility", descriptors, resources, [_FIRM_TYPE])
 
 
 def shortfall_reports(
     events: Sequence[Any], client_name: str, time_s: float, shortfall_kw: float
 ) -> list[dict[str, Any]]:
-    """Return a report of the power by which a limit is missed, for each event that asks for one."""
+    """Return a report of the power by which a limit is missed, for each event that asks for one.
+
+    It also answers a request for ``DEMAND``, because the community's demand is not revealed.
+    """
     resource = _resource("shortfall", time_s, 1, {_SHORTFALL_TYPE: shortfall_kw})
-    return _reports(events, client_name, "shortfall", {_SHORTFALL_TYPE: {}}, [resource])
+    return _reports(
+        events,
+        client_name,
+        "shortfall",
+        {_SHORTFALL_TYPE: {}},
+        [resource],
+        [_SHORTFALL_TYPE, "DEMAND"],
+    )
 
 
 def _resource(name: str, start_s: float, minutes: int, powers: dict[str, float]) -> dict[str, Any]:
@@ -338,8 +410,9 @@ def _reports(
     name: str,
     descriptors: Mapping[str, Any],
     resources: list[dict[str, Any]],
+    answered_types: Sequence[str],
 ) -> list[dict[str, Any]]:
-    """Return a report for each event that asks for the first of its payload types."""
+    """Return a report for each event that asks for one of the ``answered_types``."""
     common = {"objectType": "REPORT_PAYLOAD_DESCRIPTOR", "readingType": "FORECAST", "units": "KW"}
     return [
         {
@@ -354,13 +427,13 @@ def _reports(
             "resources": resources,
         }
         for event in events
-        if _asks_for(event, next(iter(descriptors)))
+        if any(_asks_for(event, payload_type) for payload_type in answered_types)
     ]
 
 
 def _report_name(kind: str, resources: list[dict[str, Any]], client_name: str, event: Any) -> str:
     """Return a name of at most 128 characters; some servers need it unique among all clients."""
-    digest = hashlib.sha256(json.dumps([client_name, event["id"]]).encode()).hexdigest()
+    digest = hashlib.sha256(json.dumps([client_name, event["id"], resources]).encode()).hexdigest()
     return f"{kind}-{resources[0]['intervalPeriod']['start']}-{digest[:16]}"
 
 

@@ -17,7 +17,7 @@ import numpy as np
 from veilgrid.config import load
 from veilgrid.deploy.daily.calendar import scenario_on, states_price_unit
 from veilgrid.deploy.daily.messages import Reading, toml_text
-from veilgrid.deploy.daily.openadr import LIMIT_TYPES, Ven, event_rates
+from veilgrid.deploy.daily.openadr import LIMIT_TYPES, SUBSCRIPTION_TYPES, Ven, event_rates
 from veilgrid.deploy.daily.price_feeds import (
     Feed,
     Rate,
@@ -326,14 +326,17 @@ def _openadr_rates(
     """Return the rates of each payload type of a quantity.
 
     If only unreadable events remain, the source has failed, and must not be taken to set no limit.
+    Nor does a subscribed capacity stand in for them, because it may be higher.
     """
     start_s, end_s = (horizon.local_time(k).timestamp() for k in (0, horizon.interval_count))
     problems: list[str] = []
-    rates = [
-        event_rates(events, kind, start_s, end_s, convert, problems.append)
-        for kind in _OPENADR_PAYLOAD_TYPES[quantity]
-    ]
-    if problems and not any(rates):
+    kinds = _OPENADR_PAYLOAD_TYPES[quantity]
+    rates = [event_rates(events, kind, start_s, end_s, convert, problems.append) for kind in kinds]
+    has_only_unreadable = bool(problems) and not any(rates)
+    for kind, own in zip(kinds, rates, strict=True):
+        if default := SUBSCRIPTION_TYPES.get(kind):  # It comes last, so every limit precedes it.
+            own.extend(event_rates(events, default, start_s, end_s, convert, problems.append))
+    if has_only_unreadable or (problems and not any(rates)):
         raise ValueError(problems[0])
     for problem in dict.fromkeys(problems):
         warn(problem)

@@ -71,10 +71,13 @@ class OpenAdrServer:
                 if client and client[0] == source
                 else connect_ven(source, self._path.parent)
             )
-            events = ven.events(source.program, source.targets, ignored.append)
+            events = ven.events(source.program, source.targets, ignored.append, is_active=True)
+            name = source.client_id or "veilgrid"
             end_s = now_s + DURATION_MAX_S - QUARTER_S
-            limits = event_limits(events, source.unit, source.factor, now_s, end_s, ignored.append)
-            reports = list(_reports(events, source.client_id or "veilgrid", view))
+            limits = event_limits(
+                events, source.unit, source.factor, now_s, end_s, ignored.append, name
+            )
+            reports = list(_reports(events, name, view))
             self._sent = [report for report in self._sent if report in reports]
             for report in [report for report in reports if report not in self._sent]:
                 ven.send_report(report)
