@@ -21,6 +21,7 @@ from veilgrid import clear_market
 from veilgrid.analytics.market import zones
 from veilgrid.analytics.market.auction import ClearingPrice
 from veilgrid.analytics.query import RoundContext
+from veilgrid.cli.analytics._send_market import describe_penalties, describe_price_change
 from veilgrid.committee.config import QueryConfig
 from veilgrid.committee.definition import SingleQueryFile
 from veilgrid.committee.kinds.market_network import (
@@ -39,7 +40,7 @@ from veilgrid.mpc import CleartextEngine
 from veilgrid.runtime.in_memory import InMemoryRunner
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.source import messages as wire
-from veilgrid.source.sender import Order
+from veilgrid.source.sender import Order, Result
 from veilgrid.source.statement import open_statement, period_of
 from veilgrid.study.market.replay import CleartextMarket
 
@@ -207,6 +208,23 @@ def test_an_order_beyond_its_bounds_lowers_the_weight() -> None:
     market = CleartextMarket(market_of(6, {}, screen=True, mild_penalty=0.25).file)
     result, _ = market.clear({"meter-0": Order(61, 99), "meter-1": Order(1, 99)})
     assert result["next_weights"] == {"meter-0": 0.25}
+    penalties = describe_penalties(Result(1, False, "out of bounds", result), "meter-0")
+    assert penalties == ["the next order counts with 0.25 of its quantity"]
+
+
+def test_a_source_is_told_what_becomes_of_a_limit_outside_the_price_range() -> None:
+    encoding = market_of(2, {}).encoding("meter-0")
+    assert describe_price_change(encoding, Order(1, 255)) == ""
+    assert describe_price_change(encoding, Order(1, 300)).endswith("with the limit 255")
+    assert describe_price_change(encoding, Order(-1, -5)).endswith("with the limit 0")
+    assert "an empty one" in describe_price_change(encoding, Order(1, -5))
+    assert "an empty one" in describe_price_change(encoding, Order(-1, 300))
+
+
+def test_a_request_for_an_amount_names_each_unusable_option() -> None:
+    message = str(call("send", "a.invitation", "--amount", "March", "--wait", 3).exception)
+    assert "--wait: has no effect with --amount" in message
+    assert "such as 2026" in message
 
 
 # -- the network -----------------------------------------------------------------------------------

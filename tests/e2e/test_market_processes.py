@@ -2,6 +2,7 @@
 
 import json
 import threading
+import time
 from decimal import Decimal
 from functools import partial
 from pathlib import Path
@@ -47,13 +48,21 @@ def test_each_source_fetches_its_amount_from_a_running_service() -> None:
         assert all(finished.acquire(timeout=RESULT_TIMEOUT_S) for _ in CONGESTED)
         amounts = {}
         for name in CONGESTED:
-            arguments = [str(committee.invitation_path(name)), "--amount", "2", "--json"]
-            lines = CliRunner().invoke(send, arguments, catch_exceptions=False).stdout.splitlines()
+            lines = []
+            for year in {
+                time.gmtime(result.figure["time"]).tm_year
+                for result in results[name]
+                if result.award
+            }:
+                arguments = [str(committee.invitation_path(name)), "--amount", str(year), "--json"]
+                lines += (
+                    CliRunner().invoke(send, arguments, catch_exceptions=False).stdout.splitlines()
+                )
             amounts[name] = sum(Decimal(json.loads(line)["amount"]) for line in lines)
         path = committee.invitation_path("meter-1")
         text = CliRunner().invoke(send, [str(path), "--amount"]).stdout
         invitation, key_file = read_invitation(path), path.with_suffix(".source")
-        with pytest.raises(ConfigError, match="has had this source in 1999"):
+        with pytest.raises(ConfigError, match="has cleared a round in 1999"):
             fetch_statements(invitation, key_file, "1999")
         with pytest.raises(ConfigError, match="not signed"):
             fetch_statements(msgspec.structs.replace(invitation, source="meter-0"), key_file)

@@ -1,6 +1,7 @@
 """The output of ``veilgrid send`` in a market: a round's trade, and the amount for a period."""
 
 import json
+import re
 from collections.abc import Mapping
 from dataclasses import asdict
 from datetime import UTC, datetime
@@ -12,21 +13,55 @@ import click
 from click.core import ParameterSource
 
 from veilgrid.errors import Finding, InputError
-from veilgrid.source.sender import Result, read_invitation
+from veilgrid.source.messages import OrderEncoding, RoundOffer
+from veilgrid.source.sender import Order, Result, read_invitation
 from veilgrid.source.statement import PeriodStatement, fetch_statements
 
 _AMOUNT_PARAMETERS: Final = {"invitation", "amount", "keys", "seed", "as_json"}
+_PERIOD: Final = re.compile(r"(\d{4}(-\d\d){0,2})?")
 
 
 def describe_trade(result: Result, source: str) -> str:
     """Describe a source's trade in a round, and any flag or reduced weight of its own."""
+    return "; ".join([_describe_quantity(result), *describe_penalties(result, source)])
+
+
+def describe_penalties(result: Result, source: str) -> list[str]:
+    """Describe a source's flags and reduced weight in a screened market; otherwise nothing."""
     signed = result.figure
-    parts = [_describe_quantity(result)]
+    if "next_weights" not in signed:
+        return []
+    parts = []
     if kinds := [flag["kind"] for flag in signed.get("flags", ()) if flag["participant"] == source]:
         parts.append(f"flagged: {', '.join(kinds)}")
-    if weight := signed.get("next_weights", {}).get(source):
+    if weight := signed["next_weights"].get(source):
         parts.append(f"the next order counts with {weight:.3g} of its quantity")
-    return "; ".join(parts)
+    return parts
+
+
+def warn_of_price(offer: RoundOffer, value: float | Order) -> None:
+    """Warn on standard error if an order's limit is outside the market's price range."""
+    if offer.order is None or not isinstance(value, Order):
+        return
+    if change := describe_price_change(offer.order, value):
+        click.echo(f"warning: {change}", err=True)
+
+
+def describe_price_change(encoding: OrderEncoding, order: Order) -> str:
+    """Say what is sent for a limit outside the market's price range; empty for one within it."""
+    lowest = Decimal(str(encoding.lower))
+    highest = lowest + sum(encoding.price) * Decimal(str(encoding.step))
+    limit = Decimal(str(order.price))
+    if lowest <= limit <= highest:
+        return ""
+    problem = (
+        f"--price {order.price:g} is outside the market's range of {_format_exactly(lowest)} to "
+        f"{_format_exactly(highest)}"
+    )
+    if (limit > highest) != (order.quantity > 0):
+        return f"{problem}; the order cannot trade, so an empty one is sent"
+    nearest = highest if limit > highest else lowest
+    return f"{problem}; the order is sent with the limit {_format_exactly(nearest)}"
 
 
 def _describe_quantity(result: Result) -> str:
@@ -43,11 +78,17 @@ def _describe_quantity(result: Result) -> str:
 def print_amounts(invitation: Path, key_file: Path, period: str, *, as_json: bool) -> int:
     """Print a source's verified amount for each market and period; return the exit code."""
     context = click.get_current_context()
-    if any(
-        context.get_parameter_source(name) == ParameterSource.COMMANDLINE
-        for name in context.params.keys() - _AMOUNT_PARAMETERS
-    ):
-        raise InputError([Finding("--amount", "sends no order", "omit the other options")])
+    findings = [
+        Finding(option.opts[0], "has no effect with --amount, which waits for no round", "omit it")
+        for option in context.command.params
+        if option.name not in _AMOUNT_PARAMETERS
+        and context.get_parameter_source(option.name or "") == ParameterSource.COMMANDLINE
+    ]
+    if not _PERIOD.fullmatch(period):
+        advice = "give a year, month or day, such as 2026, 2026-03 or 2026-03-31"
+        findings.append(Finding("--amount", f"is {period[:40]!r}", advice))
+    if findings:
+        raise InputError(findings)
     for statement in fetch_statements(read_invitation(invitation), key_file, period):
         click.echo(_to_json(asdict(statement)) if as_json else _describe_statement(statement))
     return 0

@@ -26,7 +26,12 @@ from veilgrid.cli.analytics._send_battery import (
     read_first_state,
     run_battery,
 )
-from veilgrid.cli.analytics._send_market import describe_trade, print_amounts
+from veilgrid.cli.analytics._send_market import (
+    describe_penalties,
+    describe_trade,
+    print_amounts,
+    warn_of_price,
+)
 from veilgrid.deploy.devices.meter_inputs import (
     HttpCredentials,
     IntervalMeter,
@@ -422,6 +427,7 @@ def _send_once(
         if value is None:
             sender.last_round = offer.announcement.number
             return offer, None, Result(offer.announcement.number, False, "no reading")
+        warn_of_price(offer, value)
         result = sender.send(offer, value)
         if result is not None:
             return offer, value, result
@@ -434,7 +440,8 @@ def _print_result(result: Result, source: str, *, as_json: bool) -> None:
     prefix = f"{result.question}: " if result.question else ""
     prefix += f"round {result.round}"
     if not result.is_counted:
-        click.echo(f"{prefix}: not counted: {result.reason}")
+        reasons = "; ".join([result.reason, *describe_penalties(result, source)])
+        click.echo(f"{prefix}: not counted: {reasons}")
         return
     signed_result = result.figure
     if result.award is not None:

@@ -112,10 +112,8 @@ class StatementDesk:
             statements = self._read(request.node, period)
         finally:
             self._lock.release()
-        when = f" in {period[:40]}" if period else ""
-        detail = (
-            f"no market with --period has had this source{when}; a period is 2026-03 or 2026-03-31"
-        )
+        when = f"in {period[:40]}" if period else "yet"
+        detail = f"no market of this source has cleared a round {when}, so it has no amount"
         return statements or wire.CoordinatorResponse("unknown", detail)
 
     def _read(self, source: str, period: str) -> list[PaddedStatement]:
