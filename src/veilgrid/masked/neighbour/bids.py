@@ -6,7 +6,6 @@ Both contain the site's stand-alone plan, which must have the net demand and the
 profile. That ties the bid's load and the level of its costs to what it would pay alone.
 """
 
-import zipfile
 from dataclasses import replace
 from typing import Final, NamedTuple, Protocol
 
@@ -23,7 +22,6 @@ from veilgrid.coordination.public.float_bytes import (
     encode_doubles,
 )
 from veilgrid.coordination.public.serialise import pack_site, unpack_site
-from veilgrid.errors import VeilgridError
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 from veilgrid.masked.edge_device import is_close_to_expected
@@ -45,9 +43,17 @@ from veilgrid.masked.worker import decode_problem
 from veilgrid.qp.problem import QuadraticProgram
 from veilgrid.qp.solve import SolveSettings, solve
 
-DEMAND_MAX_PU: Final = 1e9
 COST_MAX: Final = 1e15
-"""The largest net demand and device cost of a solution, which keep the sums of a feeder finite."""
+"""The largest device cost of a solution, which keeps the sums of a feeder finite."""
+
+RANGE_FACTOR_MAX: Final = 100.0
+"""How far a net demand may be from the forecast, in multiples of the site's range or peak.
+
+It is not one, because the profile only estimates the range of a device without bounds.
+"""
+
+PLAUSIBILITY_TOLERANCE: Final = 1e-4
+"""How much worse than the forecast a solution may be, relative to the profile and the prices."""
 
 FORECAST_TOLERANCE: Final = 1e-5
 """How far a bid's stand-alone plan may be from its limits and, relatively, from the profile."""
@@ -59,6 +65,11 @@ OBJECTIVE_TOLERANCE: Final = 1e-8
 class Bid(Protocol):
     """A registered problem."""
 
+    @property
+    def solution_size(self) -> int:
+        """The bytes of the variables and the multipliers of a solution."""
+        ...
+
     def evaluate(
         self, request: SolveRequest, variables: bytes, multipliers: bytes
     ) -> LocalSolution | None:
@@ -66,19 +77,43 @@ class Bid(Protocol):
         ...
 
 
-def verified_solution(bid: Bid, request: SolveRequest, used: UsedSolution) -> LocalSolution | None:
+def is_plausible(
+    profile: SiteProfile, request: SolveRequest, solution: LocalSolution, share: float = 1.0
+) -> bool:
+    """Check a solution against public numbers only, whatever the scale of its bid.
+
+    It must stay near the site's range, and be no worse than the forecast, which every bid allows.
+    The latter caps the loss for which a site can claim a make-whole payment. ``share`` is the
+    share of the validators' tolerance that applies.
+    """
+    reach = max(profile.power_range_pu, float(np.abs(profile.forecast).max()))
+    distance = np.abs(solution.demand - profile.forecast).max()
+    forecast = _objective_terms(request, LocalSolution(profile.forecast, profile.forecast_cost))
+    scale = 1.0 + np.abs(forecast).sum() + reach * np.abs(request.price).sum()
+    excess = _objective_terms(request, solution).sum() - forecast.sum()
+    return bool(
+        distance <= share * RANGE_FACTOR_MAX * reach
+        and abs(solution.device_cost) <= share * COST_MAX
+        and excess <= share * PLAUSIBILITY_TOLERANCE * scale
+    )
+
+
+def verified_solution(
+    profile: SiteProfile, bid: Bid, request: SolveRequest, used: UsedSolution
+) -> LocalSolution | None:
     """Return the values that a site has passed to its agent, if they solve the request."""
     demand = decode_checked_doubles(used.demand, *request.price.shape)
     with np.errstate(all="ignore"):  # The bid and the solution are untrusted.
         solution = bid.evaluate(request, used.variables, used.multipliers)
         if demand is None or solution is None:
             return None
-        is_usable = np.abs(demand).max() <= DEMAND_MAX_PU and abs(used.device_cost) <= COST_MAX
-        costs = np.array([used.device_cost]), np.array([solution.device_cost])
-        is_stated_truly = is_close_to_expected(solution.demand, demand) and is_close_to_expected(
-            *costs
+        stated = LocalSolution(demand, used.device_cost)
+        is_valid = (
+            is_plausible(profile, request, stated)
+            and is_close_to_expected(solution.demand, demand)
+            and is_close_to_expected(np.array([solution.device_cost]), np.array([used.device_cost]))
         )
-    return LocalSolution(demand, used.device_cost) if is_usable and is_stated_truly else None
+    return stated if is_valid else None
 
 
 def problem_data(problem: MaskedProblem) -> ProblemData:
@@ -111,6 +146,7 @@ class MaskedBid:
         self.rows = rows
         self.cost_at_zero = cost_at_zero
         self._penalised: tuple[bytes, MaskedProblem] | None = None
+        self.solution_size = 8 * sum(problem.matrix.shape)
 
     def encode(self) -> bytes:
         """Return the bytes whose digest is registered."""
@@ -271,6 +307,7 @@ class PlainBid:
         self.site = site
         self.standalone = standalone
         self.solver = DeviceSolver(site)
+        self.solution_size = 8 * len(site.linear)
 
     def encode(self) -> bytes:
         """Return the bytes whose digest is registered."""
@@ -283,8 +320,9 @@ class PlainBid:
             packed, standalone = msgspec.msgpack.decode(data, type=tuple[bytes, bytes])
             bid = cls(unpack_site(packed), decode_doubles(standalone))
             plan = bid._values(bid.standalone)
-            return bid if plan is not None and _is_forecast(profile, plan) else None
-        except (ValueError, LookupError, TypeError, zipfile.BadZipFile, VeilgridError):
+            is_convex = bool((bid.site.quadratic >= 0.0).all())
+            return bid if is_convex and plan is not None and _is_forecast(profile, plan) else None
+        except Exception:  # noqa: BLE001 - an untrusted archive can make its readers raise anything
             return None
 
     def _values(self, x: Floats) -> LocalSolution | None:
@@ -307,7 +345,10 @@ class PlainBid:
         if solution is None:
             return None
         terms = _objective_terms(request, solution)
-        best = _objective_terms(request, self.solver.solve(request))
+        try:
+            best = _objective_terms(request, self.solver.solve(request))
+        except Exception:  # noqa: BLE001 - the site's own solver, the same one, had no solution
+            return None
         tolerance = OBJECTIVE_TOLERANCE * max(1.0, float(np.abs(best).sum()))
         return solution if terms.sum() <= best.sum() + tolerance else None
 

@@ -16,9 +16,11 @@ from veilgrid.coordination.neighbour.answer import SiteAnswer
 from veilgrid.coordination.neighbour.machine import SiteMachine
 from veilgrid.coordination.neighbour.messages import LineMessage
 from veilgrid.coordination.neighbour.site_data import SiteProfile
+from veilgrid.coordination.neighbour.stopping import ITERATION_COUNTS_MAX
 from veilgrid.coordination.outcome import Progress
 from veilgrid.grid.network import Floats
 from veilgrid.ledger.day.client import bus_of, client_of
+from veilgrid.ledger.day.operations import is_digest
 from veilgrid.ledger.neighbour.application import CloseLog
 from veilgrid.ledger.pbft.messages import encode
 from veilgrid.machine import (
@@ -44,7 +46,10 @@ from veilgrid.masked.neighbour.messages import (
     log_digest,
 )
 from veilgrid.masked.neighbour.roster import Hosts, Roster
-from veilgrid.signature import verify
+from veilgrid.signature import SIGNATURE_LENGTH, verify
+
+_OVERLAP_MAX = 4
+"""The parts that are kept for other validators hold at most this multiple of the longest log."""
 
 
 @dataclass(slots=True)
@@ -104,6 +109,17 @@ class Replay:
         }
         self.logs: dict[str, list[LogEntry]] = {site: [] for site in hosts.site_of.values()}
         self.parts: dict[str, list[LogPart]] = {site: [] for site in self.logs}
+        settings = roster.settings
+        iteration_count = (
+            settings.iteration_count_max or ITERATION_COUNTS_MAX[settings.coordination]
+        )
+        round_count = 2 * iteration_count + 2  # The survey, and a check after every iteration.
+        self._length_max: Counter[str] = Counter()
+        for profile in profiles:  # A round has one solution, and one message on each line.
+            self._length_max[hosts.site_of[profile.name]] += round_count * (
+                len(profile.children) + 2
+            )
+        self._stored_counts: Counter[str] = Counter()
         self.falsifiers: dict[str, str] = {}
         self.messages: dict[MessageId, PendingMessage] = {}
         self.requests: dict[tuple[str, int], Compute] = {}
@@ -124,12 +140,20 @@ class Replay:
         key = self._membership.keys[self._membership.process_of(part.site)]
         if not verify(key, LOG_DOMAIN, part.statement(self._membership.day), part.signature):
             return
+        if not all(self._has_proper_size(part.site, entry) for entry in part.entries):
+            self.falsifiers.setdefault(part.site, "its log has a malformed entry")
+            return
         known = log[part.first : part.first + len(part.entries)]
         if encode(known) != encode(part.entries[: len(known)]):
             self.falsifiers.setdefault(part.site, "it has signed two different logs")
             return
-        if new_entries := part.entries[len(known) :]:
-            log.extend(new_entries)
+        # A neighbour can make an honest log too long, but only by a lie that comes earlier in it.
+        length_max = self._length_max[part.site]
+        new_entries = part.entries[len(known) : length_max - part.first]
+        log.extend(new_entries)
+        stored_count = self._stored_counts[part.site] + len(part.entries)
+        if new_entries and stored_count <= _OVERLAP_MAX * length_max:
+            self._stored_counts[part.site] = stored_count
             self.parts[part.site].append(part)
         for entry in new_entries:
             self._add_entry(part.site, entry)
@@ -162,6 +186,8 @@ class Replay:
     def debts(self) -> Iterator[tuple[str, Hashable]]:
         """Yield everything that the replay waits for, each with the site that owes it."""
         for identity, pending in self.messages.items():
+            if identity.receiver in self.answers:
+                continue  # An agent that has ended consumes nothing.
             if pending.signature is None:
                 yield self.hosts.site_of[identity.sender], ("message", identity)
             else:
@@ -172,6 +198,21 @@ class Replay:
             for site in self.logs:
                 if site not in self._closed:
                     yield site, ("commitment", self.epoch)
+
+    def _has_proper_size(self, site: str, entry: LogEntry) -> bool:
+        if isinstance(entry, Receipt):
+            return (
+                is_digest(entry.digest)
+                and len(entry.signature) == SIGNATURE_LENGTH
+                and entry.id.sender in self._agents
+                and entry.id.receiver in self._agents
+            )
+        bus = bus_of(site)
+        return (
+            bus in self._bids
+            and len(entry.variables) + len(entry.multipliers) == self._bids[bus].solution_size
+            and len(entry.demand) == 8 * self._agents[bus].profile.forecast.size
+        )
 
     def _add_entry(self, site: str, entry: LogEntry) -> None:
         if isinstance(entry, Receipt):
@@ -232,7 +273,10 @@ class Replay:
         bus, index = key
         request = self.requests.pop(key)
         solution = verified_solution(
-            self._bids[bus], request.arguments[0], self._solutions.pop(key)
+            self._agents[bus].profile,
+            self._bids[bus],
+            request.arguments[0],
+            self._solutions.pop(key),
         )
         if solution is None:
             reason = f"its solution {index + 1} is not optimal for its registered bid"

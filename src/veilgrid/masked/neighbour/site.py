@@ -229,7 +229,7 @@ class Site:
         if not self.roster.is_masked:
             return OwnSolver(self.data.site, self.standalone)
         masked = mask_site(self.data.site, self.standalone, seed)
-        return OutsourcedSolver(masked, self._membership)
+        return OutsourcedSolver(masked, self.data.profile, self._membership)
 
     def _register(self, solver: LocalSolver | None) -> list[Effect]:
         self.solver = solver

@@ -6,6 +6,7 @@ from typing import Final, NamedTuple, Protocol
 
 import numpy as np
 
+from veilgrid.coordination.neighbour.site_data import SiteProfile
 from veilgrid.coordination.neighbour.subproblem import LocalSolution, SolveRequest
 from veilgrid.coordination.public.float_bytes import decode_doubles, encode_doubles
 from veilgrid.errors import SolverFailed
@@ -25,7 +26,7 @@ from veilgrid.machine import (
 )
 from veilgrid.masked.masking.transform import MaskedProblem
 from veilgrid.masked.messages import BEST_RESPONSE, PROXIMAL, FetchProblem, SolutionMessage
-from veilgrid.masked.neighbour.bids import MaskedSite, PlainBid, problem_data
+from veilgrid.masked.neighbour.bids import MaskedSite, PlainBid, is_plausible, problem_data
 from veilgrid.masked.neighbour.messages import MaskedTask, WrongSolution
 from veilgrid.masked.neighbour.worker import OWN_TOLERANCE_SHARE
 from veilgrid.masked.task import make_task
@@ -120,11 +121,14 @@ class OutsourcedSolver:
         The workers that are passed over.
     """
 
-    def __init__(self, masked: MaskedSite, membership: LedgerMembership) -> None:
+    def __init__(
+        self, masked: MaskedSite, profile: SiteProfile, membership: LedgerMembership
+    ) -> None:
         self.masked = masked
         self.bid = masked.bid.encode()
         self.late: set[str] = set()
         self.wrong: set[str] = set()
+        self._profile = profile
         self._membership = membership
         self._site = client_of(str(masked.form.site.name))
         self._open: _OpenRequest | None = None
@@ -205,7 +209,9 @@ class OutsourcedSolver:
 
         worker = task.task.worker
         values = evaluate(WORKER_TOLERANCE_SHARE)
-        if values is not None:
+        if values is not None and is_plausible(
+            self._profile, open_request.request, values, WORKER_TOLERANCE_SHARE
+        ):
             return self._finish(Solved(message.variables, message.multipliers, values))
         if not message.variables or evaluate(1.0) is not None:  # Declined, or only inaccurate.
             return self._pass_over(open_request, worker)
