@@ -19,6 +19,7 @@ from click.testing import CliRunner
 from tests.support.community import veilgrid
 from tests.support.free_ports import free_ports
 from veilgrid.cli.study.fleet import fleet
+from veilgrid.committee.server.results_log import summarise_delivery
 from veilgrid.errors import InputError
 from veilgrid.files import write_file
 
@@ -104,10 +105,14 @@ def test_batteries_follow_a_call_and_then_the_frequency_without_the_committee(
             files = "--battery", tmp_path / f"{name}.json", "--set-point", tmp_path / f"{name}.out"
             stack.enter_context(started("send", folder / f"invitations/{name}.invitation", *files))
         wait_for(are_counted)
+        delivery = call("--down", 1, "--for", 1, "--measure")["delivery"]
+        assert (delivery["kw"], delivery["is_delivered"]) == (1, False)  # Their meters show 0.
+        assert "call for 1 kW down missed" in summarise_delivery(delivery)
         assert call("--up", 4.5)["call"]["ratio"] == pytest.approx(0.5, abs=0.001)
         wait_for(lambda: have_set_points(2.0, 2.5))
         assert call("--up", 5, "--for", 400)["reason"].startswith("only 4.49")
-        assert call("--up", "all", "--for", 400, "--frequency")["is_accepted"]
+        text = veilgrid("committee", "call", folder, "--up", "all", "--for", 400, "--frequency")
+        assert "this is 50.0% of the firm 8.99" in text
         grid["frequency_hz"] = 49.7
         wait_for(lambda: have_set_points(4.0, 5.0))
         committee.terminate()

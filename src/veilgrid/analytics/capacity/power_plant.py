@@ -100,12 +100,13 @@ class Learning(msgspec.Struct, frozen=True):
     calls_learnt
         The number of full calls behind the secret reliabilities; 0 after they were lost.
     reliability : 0..1
-        The fleet's mean, which is the ceiling of every battery's reliability after such a loss.
+        The fleet's mean, which is the ceiling of every battery's reliability after such a loss. It
+        is None until a call has been learnt from.
     """
 
     margin: float = 0.0
     calls_learnt: float = 0.0
-    reliability: float = 1.0
+    reliability: float | None = None
 
 
 class PlantState(msgspec.Struct, frozen=True):
@@ -303,7 +304,8 @@ class PlantRound:
         reliabilities = {}
         for direction, model in self._plant.models.items():
             self._update(direction, calls_learnt=0.0)
-            reliabilities[direction] = model.start(mpc, self._learning[direction].reliability)
+            ceiling = self._learning[direction].reliability
+            reliabilities[direction] = model.start(mpc, 1.0 if ceiling is None else ceiling)
         nothing = mpc.constant([0]).repeat(count)
         calls = [call for call in self._book.calls if call.droop is None]
         return SecretState(reliabilities, {call.id: nothing for call in calls})

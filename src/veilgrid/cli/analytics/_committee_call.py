@@ -1,16 +1,19 @@
 """``veilgrid committee call``: call on part of a virtual power plant's firm capacity."""
 
+import contextlib
 import json
 import math
+import os
 import time
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
+from typing import IO, Final
 
 import click
 import msgspec
 
 from veilgrid.errors import Finding, InputError
-from veilgrid.source.calls import POWER_MAX_KW, CallRequest, Direction, Droop
+from veilgrid.source.calls import POWER_MAX_KW, Call, CallRequest, Direction, Droop
 
 _ALL: Final = "all"
 _DROOP: Final = Droop()
@@ -46,9 +49,15 @@ _DROOP: Final = Droop()
     type=float,
     help=f"Deviation at which the frequency response is complete. Default: {_DROOP.full_hz:g}.",
 )
+@click.option(
+    "--measure", is_flag=True, help="Also wait until the call is over, and print its delivery."
+)
 @click.option("--question", default="", help="Name of the query, if there are several fleets.")
 @click.option(
-    "--wait", "wait_s", default=300.0, help="Seconds to wait for the decision. Default: 300."
+    "--wait",
+    "wait_s",
+    default=300.0,
+    help="Seconds to wait for the decision, and for an overdue measurement. Default: 300.",
 )
 @click.option("--seed", type=int, expose_value=False, help="Ignored: it uses no randomness.")
 @click.option("--json", "as_json", is_flag=True, help="Print the decision as one JSON object.")
@@ -58,6 +67,7 @@ def call(
     down: str | None,
     duration_s: int | None,
     frequency: bool,
+    measure: bool,
     question: str,
     wait_s: float,
     as_json: bool,
@@ -67,7 +77,7 @@ def call(
 
     The next round turns the call into one public ratio, from which each battery derives its own
     share. A later result states what the fleet has delivered. The exit code is 1 if the committee
-    rejects the call.
+    rejects the call, or if --measure finds that it was missed.
 
     Examples:
       veilgrid committee call fleet --up 500 --for 600
@@ -75,6 +85,7 @@ def call(
       veilgrid committee call fleet --down all --frequency
     """
     from veilgrid.committee.server.dispatcher import Dispatcher
+    from veilgrid.committee.server.results_log import decode_result_line, summarise_delivery
 
     direction, kw = _parse_power(up, down)
     droop = _parse_droop(droop_options, is_frequency=frequency)
@@ -82,26 +93,59 @@ def call(
         raise InputError([Finding("--wait", f"found {wait_s:g}, expected above 0 and up to 86400")])
     dispatcher = Dispatcher(folder, question)
     seconds = duration_s or dispatcher.config.file.duration_s or 0
-    request = CallRequest(time.time_ns() // 10**6, direction, kw, seconds, droop)
-    decision = dispatcher.call(request, wait_s)
-    accepted = decision.call
+    with contextlib.ExitStack() as stack:
+        log = stack.enter_context(_open_results(dispatcher.results_path())) if measure else None
+        request = CallRequest(time.time_ns() // 10**6, direction, kw, seconds, droop)
+        decision = dispatcher.call(request, wait_s)
+        accepted = decision.call
+        if not as_json:
+            click.echo(
+                f"rejected: {decision.reason}"
+                if accepted is None
+                else _describe_call(accepted, decode_result_line(decision.line)[direction])
+            )
+        delivery = None
+        if accepted is not None and log is not None:
+            delivery = dispatcher.wait_for_delivery(accepted, log, wait_s)
     if as_json:
         fields = {
             "is_accepted": accepted is not None,
             "reason": decision.reason,
             "call": msgspec.to_builtins(accepted),
             "line": decision.line.decode(),
+            "delivery": delivery,
         }
         click.echo(json.dumps(fields))
-    elif accepted is None:
-        click.echo(f"rejected: {decision.reason}")
-    else:
-        start = time.strftime("%H:%M:%S UTC", time.gmtime(accepted.start_s))
-        click.echo(
-            f"accepted: {accepted.kw:g} kW {direction} for {seconds} s from {start}; ratio "
-            f"{accepted.ratio:g}; measured {accepted.measured_s - accepted.end_s} s after its end"
-        )
-    return 1 if accepted is None else 0
+    elif delivery is not None:
+        click.echo(summarise_delivery(delivery))
+    is_missed = delivery is not None and not delivery["is_delivered"]
+    return 1 if accepted is None or is_missed else 0
+
+
+def _open_results(path: Path) -> IO[bytes]:
+    """Open the log of results at its end."""
+    try:
+        log = path.open("rb")
+    except OSError as error:
+        problem = f"follows {path}, which cannot be read ({error.strerror})"
+        advice = "start the committee without --out, or leave out --measure"
+        raise InputError([Finding("--measure", problem, advice)]) from None
+    log.seek(0, os.SEEK_END)
+    return log
+
+
+def _describe_call(accepted: Call, statement: Mapping[str, float]) -> str:
+    start, measured = (
+        time.strftime("%H:%M:%S UTC", time.gmtime(time_s))
+        for time_s in (accepted.start_s, accepted.measured_s)
+    )
+    return (
+        f"accepted: {accepted.kw:g} kW {accepted.direction} for "
+        f"{accepted.end_s - accepted.start_s} s from {start}; it is measured at {measured}\n"
+        f"this is {accepted.ratio:.1%} of the firm {statement['capacity_kw']:g} kW, and each "
+        f"battery gives that part of its offer: {accepted.ratio * statement['offered_kw']:.4g} kW "
+        "if none fails"
+    )
 
 
 def _parse_power(up: str | None, down: str | None) -> tuple[Direction, float | None]:

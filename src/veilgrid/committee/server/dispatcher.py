@@ -1,12 +1,15 @@
 """Call on a virtual power plant, as the process that its committee names as the dispatcher."""
 
+import time
 from dataclasses import dataclass
 from pathlib import Path
+from typing import IO, Any
 from urllib.parse import urlencode
 
 import msgspec
 
 from veilgrid.committee.config import QueryConfig
+from veilgrid.committee.server.node import RESULTS_FOLDER
 from veilgrid.committee.server.on_demand import connect_to_coordinator
 from veilgrid.committee.server.results_log import decode_result_line
 from veilgrid.committee.server.source_changes import configure_queries, load_changes
@@ -17,6 +20,7 @@ from veilgrid.errors import Finding, InputError, TransportError
 from veilgrid.source.calls import Call, CallRequest
 from veilgrid.source.messages import CoordinatorResponse
 
+_POLL_S = 0.2
 _UNCERTAIN = "the call may still be accepted, so check the next results before calling again"
 
 
@@ -83,6 +87,34 @@ class Dispatcher:
         if response.reason != "figure":
             raise TransportError(response.detail)
         return self._read_decision(request, response.signed_result.encode())
+
+    def results_path(self) -> Path:
+        """Return the log of results that the dispatcher's own process writes by default."""
+        folder = self._settings.deployment_path.parent / RESULTS_FOLDER
+        return folder / f"{self._settings.node}.jsonl"
+
+    def wait_for_delivery(self, call: Call, log: IO[bytes], timeout_s: float) -> dict[str, Any]:
+        """Follow a log of results until one measures a call, and return that measurement.
+
+        Raises
+        ------
+        TransportError
+            There is none ``timeout_s`` after it was due.
+        """
+        line = b""
+        while time.time() < call.measured_s + timeout_s:
+            line += log.readline()
+            if not line.endswith(b"\n"):
+                time.sleep(_POLL_S)
+                continue
+            (checked,) = check_lines([line.rstrip()], self._settings.deployment)
+            result = {} if checked.problem else decode_result_line(line)
+            line = b""
+            if result.get("question", "") == self.config.query_name:
+                for delivery in result.get("deliveries", ()):
+                    if delivery["id"] == call.id:
+                        return dict(delivery)
+        raise TransportError(f"the call was accepted, but {log.name} has no measurement of it")
 
     def _read_decision(self, request: CallRequest, line: bytes) -> CallDecision:
         (checked,) = check_lines([line], self._settings.deployment)

@@ -71,6 +71,16 @@ def withholding_reason(result: dict[str, Any]) -> str:
     return result.get("withheld") or "; ".join(problems)
 
 
+def summarise_delivery(delivery: dict[str, Any]) -> str:
+    """Summarise the measurement of a call on a virtual power plant."""
+    verdict = "delivered" if delivery["is_delivered"] else "missed"
+    call = f"call for {delivery['kw']:g} kW {delivery['direction']} {verdict}"
+    if delivery["delivered_kw"] is None:
+        return f"{call}: too few batteries have reported ({delivery['reports']})"
+    energy = f"{delivery['delivered_kwh']:g} of {delivery['requested_kwh']:g} kWh"
+    return f"{call}: {delivery['delivered_kw']:g} kW, {energy}, by {delivery['reports']} batteries"
+
+
 def summarise_result(result: dict[str, Any]) -> str:
     """Summarise a result in one line."""
     prefix = f"round {result['round']}"
@@ -86,5 +96,6 @@ def summarise_result(result: dict[str, Any]) -> str:
     accepted = f"{result['accepted']} of {count} sources"
     if "down" in result:
         capacities = f"{result['value']:.6g} kW up and {result['down']['capacity_kw']:.6g} kW down"
-        return f"{prefix}: capacity {capacities} for {result['duration_s']} s from {accepted}"
+        statement = f"{prefix}: capacity {capacities} for {result['duration_s']} s from {accepted}"
+        return "; ".join([statement, *map(summarise_delivery, result["deliveries"])])
     return f"{prefix}: {result['function']} {result['value']:.6g} from {accepted}"
