@@ -161,6 +161,19 @@ FORMS = {
             "prices_tomorrow": [{"time": r["start"], "price": r["value"]} for r in rates(1000)],
         }
     },
+    # The keys are those in the README and the source of mampfes/ha_epex_spot.
+    **{
+        f"epex-spot-{key}": {
+            "attributes": {
+                "unit_of_measurement": f"{CURRENCY}/kWh",
+                "data": [
+                    {"start_time": r["start"], "end_time": r["end"], key: r["value"]}
+                    for r in rates(scale)
+                ],
+            }
+        }
+        for key, scale in (("price_per_kwh", 1000), ("price_ct_per_kwh", 10))
+    },
     "energy-charts": {
         "unix_seconds": [TIMES[0].timestamp() + 900 * k for k in range(92)],
         "price": [price + step for price in PRICES for step in (-3, -1, 1, 3)],
@@ -425,6 +438,85 @@ def test_the_vat_of_a_nord_pool_sensor_counts_once(
     prices = read_source(config.buy, "buy", tmp_path, TYPICAL, HORIZON)
     assert prices == pytest.approx(np.array(PRICES) / divisor)
     assert len(warnings) == (config != gross)
+
+
+@pytest.mark.parametrize(
+    ("included", "billed", "divisor", "is_warned"),
+    [
+        (19.0, 19.0, 1.19, False),
+        (19.0, 0.0, 1.0, False),
+        (0.0, 19.0, 1.0, False),
+        (None, 19.0, 1.0, True),
+    ],
+)
+def test_a_retail_source_states_its_vat_or_gets_a_warning(
+    server: Server, tmp_path: Path, included, billed: float, divisor: float, is_warned: bool
+) -> None:
+    server.pages["/api/tariff/grid"] = FORMS["evcc"]
+    source = Source(source=f"{server.url}/api/tariff/grid", includes_vat_percent=included)
+    config, warnings = net_of_vat(InputsFile(buy=source), billed)
+    prices = read_source(config.buy, "buy", tmp_path, TYPICAL, HORIZON)
+    assert prices == pytest.approx(np.array(PRICES) / divisor)
+    assert bool(warnings) == is_warned
+
+
+def test_a_stored_public_source_gets_no_warning_that_an_earlier_release_lacks() -> None:
+    config = InputsFile(buy=Source(source="https://example.org/api/tariff/grid", public=True))
+    assert net_of_vat(config, 19.0) == (config, [])
+
+
+def test_tibber_is_asked_for_the_day_and_needs_its_vat(server: Server, tmp_path: Path) -> None:
+    """The response is that of Home Assistant's ``tibber/services.py``."""
+    entries = [{"start_time": r["start"], "price": r["value"]} for r in rates(1000)]
+    path = "/api/services/tibber/get_prices"
+    server.pages[path] = {"service_response": {"prices": {"Flat": [], "House": entries}}}
+
+    def read(**keys: Any) -> Any:
+        return read_source(
+            Source(source=server.url + path, **keys), "buy", tmp_path, TYPICAL, HORIZON
+        )
+
+    with pytest.raises(ValueError, match="includes_vat_percent"):
+        read(area="House")
+    with pytest.raises(ValueError, match="one of Tibber's 2 homes"):
+        read(includes_vat_percent=19.0)
+    calls = []
+    response = server.pages[path]
+    server.pages[path] = lambda call: calls.append(call) or response
+    assert read(includes_vat_percent=19.0, area="House") == pytest.approx(PRICES)
+    assert calls == [{"start": TIMES[0].isoformat(), "end": TIMES[23].isoformat()}]
+
+
+def test_euros_are_converted_at_the_agreed_rate(server: Server, tmp_path: Path) -> None:
+    server.pages["/prices"] = FORMS["energy-charts"] | {"unit": "EUR / MWh"}
+    swiss, url = replace(TYPICAL, currency="CHF"), f"{server.url}/prices"
+    with pytest.raises(ValueError, match="set eur_rate"):
+        read_source(Source(source=url), "buy", tmp_path, swiss, HORIZON)
+    source = Source(source=url, eur_rate=0.9, surcharge_per_kwh=0.1)
+    prices = read_source(source, "buy", tmp_path, swiss, HORIZON)
+    assert prices == pytest.approx(0.9 * np.array(PRICES) + 100)
+
+
+def test_a_second_source_fills_the_gaps_of_a_market_price(tmp_path: Path, monkeypatch) -> None:
+    second = "https://api.energy-charts.info/price"
+    pages = {second: FORMS["energy-charts"], "https://first/gaps": rates(500)[:10]}
+
+    def fetch(url: str, *_: Any, **__: Any) -> bytes:
+        return json.dumps(pages.get(url, "down")).encode()
+
+    def take(path: str, spare: str = second) -> Any:
+        source = Source(source=f"https://first/{path}", second_source=spare, surcharge_per_kwh=0.1)
+        return take_reading(source, "buy", tmp_path, TYPICAL, HORIZON)
+
+    monkeypatch.setattr("veilgrid.deploy.daily.sources.fetch", fetch)
+    assert take("down").values == pytest.approx(np.array(PRICES) + 100)
+    filled = take("gaps")
+    assert filled.values == pytest.approx(
+        np.array([*2 * np.array(PRICES[:10]), *PRICES[10:]]) + 100
+    )
+    assert (filled.problem, "second source" in filled.notes[0]) == ("", True)
+    assert "not a known public service" in take("down", "https://other/prices").problem
+    assert "not used" in take("api/tariff/grid").problem
 
 
 def test_a_limit_in_kva_of_openadr_3_0_survives_an_unrelated_event(

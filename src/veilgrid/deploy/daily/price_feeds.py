@@ -17,6 +17,14 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 
 _HOME_ASSISTANT_ATTRIBUTES: Final = ("raw_today", "raw_tomorrow", "prices_today", "prices_tomorrow")
+_EPEX_SPOT_UNITS: Final = {
+    "price_eur_per_mwh": "EUR/MWh",
+    "price_gbp_per_mwh": "GBP/MWh",
+    "price_ct_per_kwh": "ct/kWh",
+    "price_pence_per_kwh": "p/kWh",
+    "price_per_kwh": "",
+}
+"""The keys of the EPEX Spot sensors' prices. The latest one has the unit of the sensor."""
 _POINTS_MAX: Final = 100_000
 _MW: Final = {"w": 1e-6, "kw": 1e-3, "mw": 1.0, "va": 1e-6, "kva": 1e-3, "mva": 1.0}
 _FORMATS: Final = (
@@ -59,6 +67,12 @@ def parse_feed(body: bytes, auction: int = 1, *, area: str = "", currency: str =
         match document:
             case {"unix_seconds": _}:
                 return _parse_energy_charts(document)
+            case {"attributes": {"data": list(entries)} as attributes} if not any(
+                key in attributes for key in _HOME_ASSISTANT_ATTRIBUTES
+            ):
+                return _parse_epex_spot(entries, attributes.get("unit_of_measurement", ""))
+            case {"service_response": {"prices": dict(homes)}}:
+                return _parse_tibber(homes, area)
             case {"attributes": attributes}:
                 return _parse_home_assistant(attributes)
             case {"service_response": areas}:
@@ -169,6 +183,30 @@ def _parse_nord_pool(areas: Any) -> Feed:
     if len(areas) != 1:
         raise ValueError(f"set area to one of the price areas: {', '.join(areas)}")
     return Feed([_parse_rate(entry) for entries in areas.values() for entry in entries], "/MWh")
+
+
+def _parse_epex_spot(entries: list[Any], sensor_unit: str) -> Feed:
+    """Parse the attribute ``data`` of a price sensor of the EPEX Spot integration."""
+    if not entries:
+        return Feed([])
+    key = next((key for key in _EPEX_SPOT_UNITS if key in entries[0]), None)
+    if key is None:
+        raise ValueError("the attribute data holds no prices; choose the sensor of the price")
+    rates = [
+        Rate(parse_timestamp(e["start_time"]), parse_timestamp(e["end_time"]), parse_number(e[key]))
+        for e in entries
+    ]
+    return Feed(rates, _EPEX_SPOT_UNITS[key] or sensor_unit)
+
+
+def _parse_tibber(homes: dict[str, Any], home: str) -> Feed:
+    """Parse the result of Home Assistant's action ``tibber.get_prices``, which has no currency."""
+    if home not in homes and (home or len(homes) != 1):
+        # Every member may see this message, and the names are often addresses.
+        raise ValueError(f"set area to the name of one of Tibber's {len(homes)} homes")
+    entries = homes[home or next(iter(homes))]
+    times = [parse_timestamp(entry["start_time"]) for entry in entries]
+    return Feed(_rates_from_start_times(times, [entry["price"] for entry in entries]), "/kWh")
 
 
 def _parse_awattar(entries: list[Any]) -> Feed:

@@ -6,8 +6,9 @@ import re
 import ssl
 from collections.abc import Callable, Iterator
 from datetime import UTC, timedelta
+from itertools import zip_longest
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Annotated, Any, Final, Literal
 from urllib.parse import parse_qs, urlencode, urlsplit
 from zoneinfo import ZoneInfo
 
@@ -31,7 +32,7 @@ from veilgrid.errors import ConfigError, Finding, VeilgridError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.units import price_factor
+from veilgrid.tables.units import price_factor, unit_of
 
 Quantity = Literal["buy", "sell", "limit"]
 QUANTITIES: Final[tuple[Quantity, ...]] = ("buy", "sell", "limit")
@@ -51,6 +52,10 @@ _PUBLIC_HOSTS: Final = (
 _NORD_POOL_ACTION: Final = "/api/services/nordpool/get_prices_for_date?return_response"
 _NORD_POOL_SENSOR: Final = re.compile(r"sensor\.nordpool_\w+?_[a-z]{3}_\d_\d+_0(\d+)")
 """The custom Nord Pool integration ends a sensor's name with its VAT, such as 025 for 0.25."""
+_NET_NORD_POOL_SENSOR: Final = re.compile(r"sensor\.nordpool_\w+?_[a-z]{3}_\d_\d+_0$")
+_TIBBER_ACTION: Final = "/api/services/tibber/get_prices"
+_RETAIL_PATHS: Final = ("/api/tariff/", "/api/states/", _TIBBER_ACTION)
+"""The paths of evcc and Home Assistant whose prices may include fees and VAT without saying so."""
 
 
 class SourceBusy(ValueError):
@@ -78,6 +83,12 @@ class Source(
         The unit of the values. It overrides that of a feed, but not one that a table states.
     factor, surcharge_per_kwh
         Each value is multiplied by the factor, and the surcharge is then added to prices.
+    includes_vat_percent
+        The VAT that the source's prices include. It is removed if bills add VAT.
+    second_source
+        The URL of a known public service with the same market price, which fills the gaps.
+    eur_rate
+        The agreed value of one euro in the community's currency, for a feed that quotes euros.
     token_file, authority
         The files with an access token and with the server's CA certificate.
     client_id, client_secret_file, token_url
@@ -86,7 +97,8 @@ class Source(
         The OpenADR program, the targets that address this community, and their type in 3.0.
     nordpool_entry, area
         The configuration entry of Home Assistant's Nord Pool integration, and the price area.
-        ``source`` is then the base URL of Home Assistant. Energi Data Service takes an area too.
+        ``source`` is then the base URL of Home Assistant. Energi Data Service takes an area too,
+        and Tibber the name of a home.
     auction
         The sequence number of ENTSO-E's day-ahead auction.
     public
@@ -115,6 +127,14 @@ class Source(
     auction: int = 1
     public: bool | None = None
     min_kw: float = 0.0
+    includes_vat_percent: Annotated[float, msgspec.Meta(ge=0.0, le=100.0)] | None = None
+    second_source: str = ""
+    eur_rate: Annotated[float, msgspec.Meta(gt=0.0)] | None = None
+
+    @property
+    def may_be_retail(self) -> bool:
+        """True for a source whose prices may include fees and VAT."""
+        return any(path in self.source for path in _RETAIL_PATHS)
 
     @property
     def is_public(self) -> bool:
@@ -177,13 +197,20 @@ def vat_warnings(config: InputsFile, vat_percent: float) -> list[str]:
 def net_of_vat(config: InputsFile, vat_percent: float) -> tuple[InputsFile, list[str]]:
     """Remove the VAT that a source is known to include, if bills add VAT, and report that.
 
-    A source with a ``factor`` is left as it is, because the factor may remove the VAT already.
+    Unless it states its VAT, a source with a ``factor`` is left as it is, because the factor may
+    remove the VAT already. All hosts derive the warnings about a public source from the charter
+    and must agree on them, so only a private source gets the warning that its VAT is unknown.
     """
     warnings = []
     for name in ("buy", "sell"):
         source: Source = getattr(config, name)
         sensor = _NORD_POOL_SENSOR.search(source.source)
-        if sensor and vat_percent > 0.0 and source.factor == 1.0:
+        may_be_gross = vat_percent > 0.0 and source.factor == 1.0
+        if source.includes_vat_percent is not None:
+            divisor = 1.0 + source.includes_vat_percent / 100.0 if vat_percent > 0.0 else 1.0
+            net = msgspec.structs.replace(source, factor=source.factor / divisor)
+            config = msgspec.structs.replace(config, **{name: net})
+        elif sensor and may_be_gross:
             rate = float(f"0.{sensor[1]}")
             net = msgspec.structs.replace(source, factor=1.0 / (1.0 + rate))
             config = msgspec.structs.replace(config, **{name: net})
@@ -191,13 +218,51 @@ def net_of_vat(config: InputsFile, vat_percent: float) -> tuple[InputsFile, list
                 f"the Nord Pool sensor of the {name} prices includes {100 * rate:g} % VAT, which "
                 f"is removed; confirm this with factor = {net.factor:.6f} in inputs.toml"
             )
+        elif _NET_NORD_POOL_SENSOR.search(source.source):
+            continue
+        elif may_be_gross and source.may_be_retail and not source.is_public:
+            warnings.append(
+                f"the {name} prices may include VAT, which bills would add again; state "
+                f"includes_vat_percent = {vat_percent:g}, or 0 if they are net, in inputs.toml"
+            )
     return config, warnings
 
 
 def take_reading(
     source: Source, quantity: Quantity, folder: Path, typical: Scenario, horizon: Horizon
 ) -> Reading:
-    """Read a source as :func:`read_source` does, and return a failure as a part of the result."""
+    """Read a source as :func:`read_source` does, and return a failure as a part of the result.
+
+    Prices that the source lacks are taken from its ``second_source``.
+    """
+    first = _take_one(source, quantity, folder, typical, horizon)
+    if not (first.problem and source.second_source) or quantity == "limit":
+        return first
+    other = Source(
+        source=source.second_source,
+        factor=source.factor,
+        surcharge_per_kwh=source.surcharge_per_kwh,
+        area=source.area,
+        eur_rate=source.eur_rate,
+    )
+    if not other.is_well_known:
+        second = Reading(problem="it is not a known public service")
+    elif source.may_be_retail or source.includes_vat_percent:
+        second = Reading(problem="it is not used, since the first need not be a bare market price")
+    else:
+        second = _take_one(other, quantity, folder, typical, horizon)
+    pairs = zip_longest(first.values, second.values)
+    values = tuple(spare if value is None else value for value, spare in pairs)
+    if not values or None in values:
+        problem = f"{first.problem}; second source: {second.problem}"
+        return msgspec.structs.replace(first, values=values, problem=problem)
+    note = f"the second source has filled the gaps in the {quantity} prices"
+    return Reading(values=values, notes=(*first.notes, note))
+
+
+def _take_one(
+    source: Source, quantity: Quantity, folder: Path, typical: Scenario, horizon: Horizon
+) -> Reading:
     notes: list[str] = []
     try:
         values = np.round(read_source(source, quantity, folder, typical, horizon, notes.append), 9)
@@ -273,7 +338,9 @@ def _read(
         if not rates:
             return []
         unit = source.unit or declared_unit
-        factor = power_unit_factor(unit) if is_limit else price_factor(unit, typical.currency)
+        factor = (
+            power_unit_factor(unit) if is_limit else _feed_factor(unit, source, typical.currency)
+        )
         if is_limit and source.openadr and any(source.factor * rate.value < 0.0 for rate in rates):
             raise ValueError("a limit is negative")
         return [rate._replace(value=factor * rate.value) for rate in rates]
@@ -294,7 +361,9 @@ def _read(
         feeds = _request_nord_pool(source, address, token, context, horizon, typical.currency)
         yield by_interval([rate for feed in feeds for rate in convert(list(feed.rates), feed.unit)])
         return
-    if address.startswith(_URL_SCHEMES):
+    if address.endswith(_TIBBER_ACTION):
+        body = _request_tibber(source, address, token, context, horizon)
+    elif address.startswith(_URL_SCHEMES):
         is_bearer = token and "{token}" not in source.source
         headers = {"Authorization": f"Bearer {token}"} if is_bearer else {}
         body = fetch(with_period(address, horizon), context, headers=headers)
@@ -314,6 +383,16 @@ def _read(
     else:
         feed = parse_feed(body, source.auction, area=source.area, currency=typical.currency)
         yield by_interval(convert(list(feed.rates), feed.unit))
+
+
+def _feed_factor(unit: str, source: Source, currency: str) -> float:
+    """Return the factor from a feed's unit to the community's currency per MWh."""
+    quoted = unit_of(unit)
+    if currency.upper() == "EUR" or quoted is None or quoted.currencies != {"EUR"}:
+        return price_factor(unit, currency)
+    if source.eur_rate is None:
+        raise ValueError(f"the prices are in EUR, but the community uses {currency}; set eur_rate")
+    return source.eur_rate * price_factor(unit, "EUR")
 
 
 def _openadr_rates(
@@ -398,6 +477,18 @@ def _request_nord_pool(
         yield parse_feed(
             fetch(url.rstrip("/") + _NORD_POOL_ACTION, context, headers=headers, body=body)
         )
+
+
+def _request_tibber(
+    source: Source, url: str, token: str, context: ssl.SSLContext, horizon: Horizon
+) -> bytes:
+    """Ask Home Assistant for Tibber's total prices of the horizon."""
+    if source.includes_vat_percent is None:
+        raise ValueError("Tibber's prices include VAT; state it with includes_vat_percent")
+    start, end = (horizon.local_time(k).isoformat() for k in (0, horizon.interval_count))
+    headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+    call = json.dumps({"start": start, "end": end}).encode()
+    return fetch(f"{url}?return_response", context, headers=headers, body=call)
 
 
 def _fill_placeholders(address: str, horizon: Horizon, token: str) -> str:
