@@ -58,6 +58,7 @@ def test_ten_sites_finish_while_a_worker_a_validator_and_an_inner_site_are_kille
         assert result["ac_check"]["passed"]
     cost = next(result["cost"] for result in results.values() if result["cost"] is not None)
     assert cost == pytest.approx(day.cost(best.setpoints), rel=2e-4)
+    assert grid.command("verify", tmp_path / "out" / "validator-2.ledger.json")["accepted"]
     result = results["site-2"]
     assert sum(result["payments"].values()) == pytest.approx(0.0, abs=1e-9)
     charge = day.exchange_cost(day.sites[2].demand_p(alone))

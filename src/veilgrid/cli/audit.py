@@ -315,6 +315,8 @@ def _format_error(value: float | None, unit: str) -> str:
     """Format an error for display, with power in kW and energy in kWh."""
     if value is None:
         return "-"
+    if unit == "hours":  # An efficiency times the length of an interval.
+        unit = "kWh per kW"
     if unit in ("MW", "MWh"):
         value, unit = 1000.0 * value, f"k{unit[1:]}"
     return f"{float(f'{value:.2g}'):,g} {unit}"

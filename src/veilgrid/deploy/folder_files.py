@@ -122,6 +122,11 @@ def inputs_text(
     return "\n".join(lines)
 
 
+def _describe_buses(buses: Sequence[str]) -> str:
+    """Name a few buses, and count many."""
+    return ", ".join(buses) if len(buses) <= 3 else f"{len(buses)} buses"
+
+
 def readme_text(
     name: str,
     scenario: str,
@@ -134,7 +139,7 @@ def readme_text(
     rows = "\n".join(
         f"| {entry.node} | {entry.role} "
         f"| {f'{entry.host}:{entry.port}' if entry.port else 'outgoing only'} "
-        f"| {len(entry.buses) or ''} |"
+        f"| {_describe_buses(entry.buses)} |"
         for entry in processes
     )
     note = _PRIVATE_DATA_NOTE if has_private_data else _SHARED_DATA_NOTE

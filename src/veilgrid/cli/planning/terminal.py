@@ -21,6 +21,7 @@ from veilgrid.report.plots.feeder_layout import common_limits
 from veilgrid.report.summary import Summary
 from veilgrid.scenario.scenario import Scenario
 
+_LINES_SHOWN = 3
 _IN_PROCESSES = (
     "processes of this machine, each with only its own data; `veilgrid init` and `node` run them "
     "on machines of several owners"
@@ -53,6 +54,8 @@ def _facts(scenario: Scenario, summary: Summary) -> list[text.Fact]:
             check_text.describe_ac_check(summary, *common_limits(scenario.network)),
         )
         facts += [check for check in checks if check is not None]
+    if lines := (summary.get("settlement") or {}).get("lines"):
+        facts.append(_describe_line_payments(lines, scenario.currency))
     power_flow = summary.get("opened", {}).get("electrical")
     if power_flow:
         facts.append(
@@ -69,6 +72,17 @@ def _facts(scenario: Scenario, summary: Summary) -> list[text.Fact]:
         mode = _IN_PROCESSES if summary.get("apart") else _IN_ONE_PROCESS
         facts.append(text.Fact(label="Execution mode", value=mode))
     return facts
+
+
+def _describe_line_payments(lines: list[Summary], currency: str) -> text.Fact:
+    """Name the largest payments between neighbours, each in the direction of the money."""
+    phrases = []
+    for line in sorted(lines, key=lambda line: -abs(line["amount"]))[:_LINES_SHOWN]:
+        ends = (line["from"], line["to"])
+        payer, payee = ends if line["amount"] >= 0.0 else reversed(ends)
+        phrases.append(f"{payer} pays {payee} {text.format_money(abs(line['amount']), currency)}")
+    detail = f"--json has all {len(lines)} lines" if len(lines) > _LINES_SHOWN else ""
+    return text.Fact(label="Between neighbours", value="; ".join(phrases), detail=detail)
 
 
 def _describe_mpc_power_flow(power_flow: Summary) -> str:

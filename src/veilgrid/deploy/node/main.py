@@ -636,8 +636,11 @@ def _result_json(
 
 def _log_end(outcome: Any) -> None:
     if isinstance(outcome, DayResult):
-        cost = "unknown" if outcome.cost is None else f"{outcome.cost:,.2f}"
-        _log.info("%s: cost %s, %d iterations", outcome.status, cost, outcome.iterations)
+        status, count = outcome.status, outcome.iterations
+        if outcome.cost is None:
+            _log.info("planning has finished: %s, %d iterations", status, count)
+        else:
+            _log.info("%s: cost %s, %d iterations", status, f"{outcome.cost:,.2f}", count)
         return
     public_cost = (getattr(outcome, "public", {}).get("certificate") or {}).get("cost")
     cost = "" if public_cost is None else f", total cost {public_cost:,.2f}"

@@ -30,6 +30,7 @@ from veilgrid.masked.neighbour.inputs import (
 )
 from veilgrid.masked.neighbour.result import NeighbourResult
 from veilgrid.masked.neighbour.site import Site
+from veilgrid.masked.neighbour.validator import Validator
 from veilgrid.secret import SystemRandomness
 
 ROLES: Final = frozenset({"site", "validator", "worker"})
@@ -44,6 +45,7 @@ def build_neighbour_role(settings: Settings) -> ProcessRole:
     membership = msgspec.structs.replace(membership, timeouts=_timeouts(settings))
     me, signer = settings.node, settings.signer()
     sites: list[Site] = []
+    validators: list[Validator] = []
 
     def build(records: Sequence[Any]) -> Machine:
         machine = build_machine(me, inputs, membership, records, signer, SystemRandomness())
@@ -51,6 +53,8 @@ def build_neighbour_role(settings: Settings) -> ProcessRole:
             if (machine.bus,) != settings.me.buses:
                 raise SetupError(f"{settings.data_folder} holds the data of bus {machine.bus}")
             sites.append(machine)
+        elif isinstance(machine, Validator):
+            validators.append(machine)
         if not membership.is_attested:
             return machine
         provider = attestation_provider(settings)
@@ -68,8 +72,14 @@ def build_neighbour_role(settings: Settings) -> ProcessRole:
     )
     own = inputs.own
     if not isinstance(own, SiteInputs):
-        return ProcessRole(protocol)
+        return ProcessRole(protocol, result_files=lambda: _ledger_file(validators))
     return ProcessRole(protocol, read_plans=lambda: [_site_plan(sites[-1], own.base_mva)])
+
+
+def _ledger_file(validators: Sequence[Validator]) -> dict[str, bytes]:
+    """Return the ledger's export, by the suffix of its file, if the process is a validator."""
+    export = validators[-1].export() if validators else None
+    return {} if export is None else {"ledger.json": export}
 
 
 def _read_inputs(settings: Settings) -> ProcessInputs:

@@ -32,7 +32,6 @@ from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.ledger.day.client import Timeouts, bus_of, client_of
 from veilgrid.ledger.neighbour.application import Fault, RecordBills
-from veilgrid.ledger.pbft.export import Archive
 from veilgrid.machine import Effect, Event, Machine, NodeId, Received
 from veilgrid.masked.neighbour.assembly import HONEST_ROLES, Roles, divide_day, roster_of
 from veilgrid.masked.neighbour.messages import MESSAGES
@@ -124,9 +123,8 @@ class VerifiedDay:
         self.workers = {
             name: roles.worker(name, membership, signer(name)) for name in membership.workers
         }
-        last = membership.validators[-1]
         validators = [
-            roles.validator(name, roster, feeder, signer(name), reports_outcomes=name == last)
+            roles.validator(name, roster, feeder, signer(name), reports_outcomes=False)
             for name in membership.validators
         ]
         self.validator = validators[-1]
@@ -219,23 +217,14 @@ class VerifiedDay:
 
     def export(self) -> bytes:
         """Return the certified records as a file that ``veilgrid verify`` checks."""
-        archive = Archive(self.roster.membership.genesis)
-        outcomes = self._runner.outcomes[self.validator.me]
-        executed = self.validator.replica.service.sequence
-        position = 0
+        record_count = len(self.validator.replica.service.records)
 
         def is_certified() -> bool:
-            nonlocal position
-            for outcome in outcomes[position:]:
-                archive.add(outcome)
-            position = len(outcomes)
-            return (
-                archive.lineage is not None and archive.lineage.stable.summary.sequence > executed
-            )
+            return self.validator.certified_count > record_count
 
         self._runner.post(self.validator.me, _CHECKPOINT)
         self._runner.run_until(is_certified, self._events_max)
-        exported = archive.export()
+        exported = self.validator.export()
         invariant(exported is not None, "a validator has the records that it saw certified")
         return exported or b""
 

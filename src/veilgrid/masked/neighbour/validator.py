@@ -25,6 +25,7 @@ from veilgrid.ledger.neighbour.application import (
     Fault,
     NeighbourApplication,
 )
+from veilgrid.ledger.pbft.export import encode_export
 from veilgrid.ledger.pbft.service import Record
 from veilgrid.machine import Decide, Effect, Event, NodeId, Received, Send
 from veilgrid.masked.neighbour.bids import Bid, MaskedBid, PlainBid
@@ -108,6 +109,7 @@ class Validator(PublishingReplica):
         self._early_parts: dict[NodeId, list[LogPart]] = {}
         self._ages: dict[tuple[str, Hashable], int] = {}
         self._has_news = False
+        self._result_record_count = 0
         self._details_by_vote: dict[AcceptPlan, dict[str, Any]] = {}
 
     @property
@@ -116,6 +118,8 @@ class Validator(PublishingReplica):
         return self.view.admissions
 
     def _apply_record(self, record: Record) -> None:
+        if self.view.is_open:
+            self._result_record_count = record.position + 1
         self.view = self.rules.next_state(self.view, record.client, record.operation) or self.view
         self._has_news = True
 
@@ -210,13 +214,10 @@ class Validator(PublishingReplica):
     def _take_due_actions(self) -> list[Effect]:
         has_news, self._has_news = self._has_news, False
         view = self.view
+        if view.result is not None:
+            return self._report(view.result)
         if not has_news:
             return []
-        if view.result is not None:
-            if not self._is_first_time("report"):
-                return []
-            details = self._details_by_vote.get(view.result, {})
-            return [Decide(summarise(self.membership, view, view.result, **details))]
         effects: list[Effect] = [
             Send(self.membership.process_of(site), FetchData(digest))
             for site, digest in self._missing_bids().items()
@@ -229,6 +230,29 @@ class Validator(PublishingReplica):
         for site, fault, explanation in proofs:
             effects += self._vote_to_exclude(site, fault, explanation)
         return effects if proofs else [*effects, *self._vote_on_result()]
+
+    def _report(self, result: AcceptPlan) -> list[Effect]:
+        """Ask for a checkpoint, and report the result once a third party could verify it."""
+        if self._is_first_time("checkpoint"):
+            return self.clients.checkpoint(self.me)
+        if self.certified_count < self._result_record_count or not self._is_first_time("report"):
+            return []
+        details = self._details_by_vote.get(result, {})
+        return [Decide(summarise(self.membership, self.view, result, **details))]
+
+    @property
+    def certified_count(self) -> int:
+        """The number of records that a stable checkpoint covers."""
+        lineage = self.replica.lineage
+        return 0 if lineage is None else lineage.stable.summary.record_count
+
+    def export(self) -> bytes | None:
+        """Return the certified records as a file that ``veilgrid verify`` checks."""
+        lineage = self.replica.lineage
+        if lineage is None:
+            return None
+        records = self.replica.service.records[: self.certified_count]
+        return encode_export(self.membership.genesis, lineage, records)
 
     def _begin_replay_if_due(self) -> None:
         view = self.view
