@@ -158,7 +158,7 @@ def test_no_scheme_silently_releases_a_plan_that_fails_the_ac_check(scheme: str)
     """Either the AC check passes, or the plan is unsuccessful and lists its violations."""
     # The morning has many optimal plans, and one that passes at once would prove nothing. These
     # schemes find such a plan, `masked` depending on its random masks.
-    needs_unique_plan = scheme in ("ledger", "masked", "sealed")
+    needs_unique_plan = scheme in ("ledger", "neighbour-ledger", "masked", "sealed")
     scenario = hour_without_margin() if needs_unique_plan else morning_without_margin()
     plan = plan_day(scenario.day(), scheme)
     assert plan.ac_check is not None
