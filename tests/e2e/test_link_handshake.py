@@ -235,7 +235,10 @@ def test_a_peer_is_followed_to_a_new_address(tmp_path: Path) -> None:
     real(main())
 
 
-@pytest.mark.parametrize("version", ["0.3.0", "0.2.7"])
+OTHER_PATCH = f"{VERSION.rpartition('.')[0]}.7"
+
+
+@pytest.mark.parametrize("version", ["0.2.0", OTHER_PATCH])
 def test_peers_name_each_others_release_unless_it_differs_by_a_patch(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str
 ) -> None:
@@ -246,10 +249,10 @@ def test_peers_name_each_others_release_unless_it_differs_by_a_patch(
         server = Node(B, tmp_path, peers=[peer(A)])
         client = Node(A, tmp_path, peers=[peer(B, server.listen())])
         async with nodes(server, client):
-            if version == "0.2.7":
+            if version == OTHER_PATCH:
                 await client.endpoint.wait_connected(10)
                 return
-            named = f"b runs veilgrid 0.3.0, and this process runs {VERSION}"
+            named = f"b runs veilgrid {version}, and this process runs {VERSION}"
             assert named in str(await refusal(client))
             assert f"a runs veilgrid {VERSION}" in str(await refusal(server))
 
