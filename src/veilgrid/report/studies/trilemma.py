@@ -27,8 +27,8 @@ _SCHEME_MEANINGS: Final = {
 _ATTACK_TEXTS: Final = {
     "dishonest-site": (
         "A site sends local results as if its load were 5 % smaller than it is.",
-        "In the paper, site 5 gains 228 CNY without a ledger, and nothing with one. The paper "
-        "falsifies other values than we do, so only the outcomes are comparable.",
+        "In the paper, site 5 gains 228 CNY without a ledger. The amount depends on what is "
+        "falsified and by how much, which we have not matched, so only the outcome is comparable.",
     ),
     "colluding-dispatcher": (
         "Whoever plans favours one site. Between neighbours nobody plans, so the substation "
@@ -159,7 +159,7 @@ def _comparison_with_paper(summary: Summary) -> list[Section]:
     days = [day for day in summary["days"] if day["paper"]]
     if not days:
         return []
-    header = ["published", "ours", "regularisation", "last interval", "unexplained"]
+    header = ["their model", "ours", "regularisation", "last interval", "unexplained"]
     tables = []
     for kind in ("alone", "central"):
         rows = []
@@ -186,7 +186,7 @@ def _comparison_with_paper(summary: Summary) -> list[Section]:
     ]
     tables.append(
         TextTable(
-            ["masked, in CNY", "published", "above their central", "ours", "above our central"],
+            ["masked, in CNY", "in the paper", "above their central", "ours", "above our central"],
             rows,
             caption="No feasible plan costs less than the central one. The published costs lie on "
             "both sides of it, as they would if the iteration stopped while neighbours still "
@@ -197,7 +197,9 @@ def _comparison_with_paper(summary: Summary) -> list[Section]:
         "The authors' model differs from ours in two terms. It adds 0.05 x² to the cost for every "
         "variable, which we evaluate on our plan (regularisation). Its condition on a battery's "
         "final charge counts the last quarter hour's charging as a whole hour, which gives the "
-        "batteries free energy (last interval). The last column is what these two leave."
+        "batteries free energy (last interval). The last column is what these two leave. The "
+        "paper prints its stand-alone and central costs for 9 November; those of the other days "
+        "were recomputed from its data and model."
     )
     return [
         Section(heading="The published costs beside ours", paragraphs=[paragraph], tables=tables)
@@ -219,13 +221,14 @@ def _convergence(summary: Summary) -> Section:
     ]
     caption = "The counts include plans that the AC power flow rejected."
     if any(day["paper"] for day in days):
-        header.append("published")
+        header.append("in the paper")
         for row, day in zip(rows, days, strict=True):
             row.append(f"{day['paper']['iterations']:,}" if day["paper"] else "–")
         caption += (
             " Our averaging needs fewer iterations than the published one, because it starts from "
             "the sites' stand-alone plans, has penalties in the day's natural units, uses Anderson "
-            "acceleration, and stops by the duality gap instead of the residuals."
+            "acceleration, and stops by the duality gap instead of the residuals. Sealed needs one "
+            "iteration where its first prices, which follow from the tariff, are already optimal."
         )
     return Section(
         heading="Convergence",
@@ -263,8 +266,8 @@ def _attacks(summary: Summary) -> list[Section]:
     header = ["scheme", "outcome", "site", gain, "cost change (%)", "why"]
     legend = (
         f"The attacks are run on {summary['focus']}. One has succeeded if the attacker is better "
-        "off, and is prevented if the attacker gains nothing. It is contained if the attacker is "
-        "excluded and the others have a plan, and it has stalled the day if nobody has one."
+        "off. It is prevented or contained if the attacker gains nothing and the others have a "
+        "plan, and it has stalled the day if nobody has one."
     )
     sections: list[Section] = []
     for case, (description, in_paper) in _ATTACK_TEXTS.items():

@@ -11,7 +11,7 @@ from veilgrid.report.plots.style import Chart, escape_label, format_fixed, layou
 from veilgrid.report.study_page import Series, plot_series
 
 _CURVES: Final = {"published": "the paper's averaging", "masked": "our sweep"}
-_ARROW_LABELS_MAX: Final = 12
+_ARROW_LABELS_MAX: Final = 20
 """The number of lines, those with the largest payments, whose amounts are printed."""
 
 Summary = Mapping[str, Any]
@@ -76,8 +76,11 @@ def plot_payments(summary: Summary, network: Network) -> Chart:
     lines = sorted(summary["payments"]["lines"], key=lambda line: -abs(line["amount"]))
     largest = abs(lines[0]["amount"]) or 1.0
     digits = 0 if largest >= 1000 else 2
+    is_small = len(names) <= LABELLED_BUSES_MAX
     traces = []
     for rank, line in enumerate(lines):
+        # On a large feeder, the labels of consecutive lines would overlap.
+        has_room = is_small or position[line["from"]][0] % 2 == 1
         is_upstream = line["amount"] >= 0
         payer, payee = (line["from"], line["to"]) if is_upstream else (line["to"], line["from"])
         amount = format_fixed(abs(line["amount"]), digits)
@@ -87,11 +90,10 @@ def plot_payments(summary: Summary, network: Network) -> Chart:
                 position[payee],
                 colour="@plan" if is_upstream else "@pv",
                 width=1.0 + 6.0 * (abs(line["amount"]) / largest) ** 0.5,
-                label=amount if rank < _ARROW_LABELS_MAX else "",
+                label=amount if has_room and rank < _ARROW_LABELS_MAX else "",
                 hover=f"{escape_label(payer)} pays {escape_label(payee)} {amount} {currency}",
             )
         )
-    is_small = len(names) <= LABELLED_BUSES_MAX
     traces.append(
         {
             "type": "scatter",
@@ -121,7 +123,7 @@ def plot_payments(summary: Summary, network: Network) -> Chart:
         title=f"Payments along the feeder, in {summary['currency']}",
         caption="An arrow points from the site that pays to the neighbour that is paid. Blue "
         "payments go towards the substation, which is the square, and orange ones away from it. "
-        "The largest amounts are printed; point at an arrow for the others.",
+        "Large amounts are printed; point at an arrow for the others.",
         figure={"data": traces, "layout": chart_layout},
         height=int(min(720, 200 + 50 * (row.max() - row.min()))),
     )
