@@ -146,7 +146,8 @@ def test_the_pages_of_users_name_only_options_that_exist() -> None:
 def test_the_operators_troubleshooting_table_quotes_real_messages() -> None:
     table = (ROOT / "docs" / "operator.md").read_text("utf-8").partition("## If something")[2]
     quoted = re.findall(r"^\| \*([^*]+)\* \|", table, flags=re.MULTILINE)
-    files = [*(SOURCE / "deploy").rglob("*.py"), *(SOURCE / "runtime").rglob("*.py")]
+    packages = ("community", "home", "admin", "node", "lab", "runtime")
+    files = [path for package in packages for path in (SOURCE / package).rglob("*.py")]
     code = "".join(path.read_text("utf-8") for path in files)
     messages = re.sub(r'"\n\s+f?"', "", code)  # Join the lines of wrapped strings.
     assert len(quoted) > 5

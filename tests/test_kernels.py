@@ -16,7 +16,10 @@ from veilgrid.kernels import Kernel
 
 UNNEEDED = (
     *("numba", "llvmlite", "plotly", "jinja2", "cryptography", "nacl", "asyncio"),
-    *(f"veilgrid.{name}" for name in ("mpc", "masked", "ledger", "deploy", "study", "analytics")),
+    *(
+        f"veilgrid.{name}"
+        for name in ("mpc", "masked", "ledger", "community", "node", "lab", "study", "analytics")
+    ),
 )
 
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from veilgrid.admin.attestation import EXPIRED_REASON, PolicyVerifier, make_quote_function
 from veilgrid.attest.policy import Policy, Program, Revoked
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.deploy.attestation import EXPIRED_REASON, PolicyVerifier, make_quote_function
 from veilgrid.secret import Secret, SeededRandomness
 
 KEY = bytes(range(32))

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from veilgrid.admin import scaffold
+from veilgrid.admin.keys import KeyFolder
 from veilgrid.cli import cli
-from veilgrid.deploy import scaffold
-from veilgrid.deploy.keys import KeyFolder
-from veilgrid.deploy.node.role import attestation_provider
-from veilgrid.deploy.settings import ProcessEntry, read_deployment, read_settings
+from veilgrid.community.settings import ProcessEntry, read_deployment, read_settings
 from veilgrid.errors import ConfigError, InputError, SetupError
+from veilgrid.node.role import attestation_provider
 from veilgrid.signature import verify
 
 COUNTS = {"operator": 1, "site": 2, "party": 3, "validator": 4, "worker": 2}

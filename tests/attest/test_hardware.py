@@ -16,10 +16,10 @@ from tests.support.attestation_devices import (
     gramine,
 )
 from tests.support.made_up_platforms import BOUND, NOW_S, Platform, der
+from veilgrid.admin.attestation import PolicyVerifier, make_quote_function
 from veilgrid.attest import amd, hardware
 from veilgrid.attest.hardware import HardwareProvider, HardwareSettings
 from veilgrid.attest.verify import verify
-from veilgrid.deploy.attestation import PolicyVerifier, make_quote_function
 from veilgrid.errors import SetupError
 from veilgrid.secret import SeededRandomness
 

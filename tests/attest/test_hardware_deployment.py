@@ -10,12 +10,12 @@ from tests.support import made_up_platforms
 from tests.support.attestation_devices import ARK, ASK, VCEK, ConfigfsTsm, certificate_table
 from tests.support.command import call, parsed
 from tests.support.made_up_platforms import der
+from veilgrid.admin.attestation import PolicyVerifier, make_quote_function
+from veilgrid.admin.preflight import check_files
 from veilgrid.attest import amd
-from veilgrid.deploy.attestation import PolicyVerifier, make_quote_function
-from veilgrid.deploy.node.role import attestation_provider
-from veilgrid.deploy.preflight import check_files
-from veilgrid.deploy.settings import read_settings
+from veilgrid.community.settings import read_settings
 from veilgrid.errors import SetupError
+from veilgrid.node.role import attestation_provider
 from veilgrid.secret import SeededRandomness
 
 NONCE = "0123456789abcdef" * 2

@@ -11,11 +11,11 @@ import pytest
 from click.testing import CliRunner, Result
 
 from tests.support.evidence_samples import SAMPLES
+from veilgrid.admin import scaffold
+from veilgrid.admin.keys import KeyFolder
 from veilgrid.attest.evidence import encode
 from veilgrid.cli import cli
-from veilgrid.deploy import scaffold
-from veilgrid.deploy.keys import KeyFolder
-from veilgrid.deploy.settings import read_deployment, read_settings
+from veilgrid.community.settings import read_deployment, read_settings
 from veilgrid.errors import InputError, SetupError, VeilgridError
 from veilgrid.pki import Credentials, anonymous_client_context
 

@@ -10,14 +10,14 @@ from click.testing import CliRunner, Result
 
 from veilgrid.cli import cli
 from veilgrid.committee.server.node import current_queries
-from veilgrid.deploy.devices.meter_inputs import (
+from veilgrid.community.settings import read_settings
+from veilgrid.errors import InputError
+from veilgrid.home.devices.meter_inputs import (
     IntervalMeter,
     extract_number,
     file_reader,
     sum_reader,
 )
-from veilgrid.deploy.settings import read_settings
-from veilgrid.errors import InputError
 from veilgrid.source.sender import read_invitation
 
 

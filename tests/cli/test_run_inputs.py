@@ -8,8 +8,8 @@ import pytest
 
 from tests.support.command import call, parsed
 from veilgrid.cli.planning import run_each
-from veilgrid.deploy.telemetry import with_reports
 from veilgrid.errors import InputError, Unreachable
+from veilgrid.home.telemetry import with_reports
 from veilgrid.runtime.pool import map_unordered
 from veilgrid.scenario.scenario import Scenario
 

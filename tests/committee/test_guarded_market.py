@@ -32,7 +32,7 @@ from veilgrid.committee.kinds.market_network import (
 from veilgrid.committee.messages import PublishedResult
 from veilgrid.committee.server.node import current_queries
 from veilgrid.committee.server.statements import collect_statements
-from veilgrid.deploy.settings import read_settings
+from veilgrid.community.settings import read_settings
 from veilgrid.errors import ConfigError, InputError, RunAborted, TransportError
 from veilgrid.grid.ac_power_flow import check_ac_limits
 from veilgrid.machine import NodeId

@@ -14,7 +14,7 @@ from veilgrid.committee.server import node
 from veilgrid.committee.server.node import current_queries
 from veilgrid.committee.server.source_changes import SourceAdded, SourceRemoved, load_changes
 from veilgrid.committee.server.source_updates import fetch_changes
-from veilgrid.deploy.settings import Settings, read_settings
+from veilgrid.community.settings import Settings, read_settings
 from veilgrid.errors import InputError, TransportError
 from veilgrid.machine import Received
 from veilgrid.runtime.audit_log import fresh_signer

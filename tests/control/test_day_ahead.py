@@ -12,6 +12,15 @@ from tests.support.community import veilgrid
 from tests.support.recorded_days import BATTERY, add_devices, community_tables, write_community
 from veilgrid.backtesting.baselines import Period
 from veilgrid.backtesting.planning import Planner
+from veilgrid.community.daily.calendar import horizon_on
+from veilgrid.community.daily.limits import network_limits
+from veilgrid.community.daily.messages import DailyInputs, OperatorInputs
+from veilgrid.community.daily.public_parameters import build_public_parameters, make_declaration
+from veilgrid.community.daily.rules import with_planning_prices
+from veilgrid.community.daily.store import save_record, settings_for_run
+from veilgrid.community.envelopes import derive_envelopes, exchange_limits_at, save_envelopes
+from veilgrid.community.gate_closure import PlanningRun
+from veilgrid.community.settings import read_settings
 from veilgrid.control.bid import convex_bid, with_sharing_rules
 from veilgrid.control.day_ahead import error_block_length
 from veilgrid.control.envelope import aggregate_positions
@@ -23,29 +32,20 @@ from veilgrid.coordination.baselines import (
     split_setpoints,
     stack_site_problems,
 )
-from veilgrid.deploy.daily.calendar import horizon_on
-from veilgrid.deploy.daily.limits import network_limits
-from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
-from veilgrid.deploy.daily.public_parameters import build_public_parameters, make_declaration
-from veilgrid.deploy.daily.rules import with_planning_prices
-from veilgrid.deploy.daily.store import save_record, settings_for_run
-from veilgrid.deploy.day_files import (
+from veilgrid.errors import InputError
+from veilgrid.forecast.history import open_history
+from veilgrid.forecast.rolling import device_name, expand_sessions, slice_scenario
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.home.day_files import (
     controlled_days,
     mark_infeasible,
     snapshot_at_gate_closure,
     store_plan,
 )
-from veilgrid.deploy.devices.site_signals import envelope_path, read_envelopes
-from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.node.role import site_plan_json
-from veilgrid.deploy.node.sealed_inputs import read_sealed_inputs
-from veilgrid.deploy.service.envelopes import derive_envelopes, exchange_limits_at, save_envelopes
-from veilgrid.deploy.service.planned_day import controlled_runs, load_planned_day
-from veilgrid.deploy.settings import read_settings
-from veilgrid.errors import InputError
-from veilgrid.forecast.history import open_history
-from veilgrid.forecast.rolling import device_name, expand_sessions, slice_scenario
-from veilgrid.grid.lindistflow import Limits
+from veilgrid.home.devices.site_signals import envelope_path, read_envelopes
+from veilgrid.home.planned_day import controlled_runs, load_planned_day
+from veilgrid.node.role import site_plan_json
+from veilgrid.node.sealed_inputs import read_sealed_inputs
 from veilgrid.plan.own_tariffs import solve_with_tariffs
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.scenario.folders import open_scenario

@@ -11,16 +11,16 @@ import pytest
 
 from tests.deploy.test_serve import Owner, hosts, part, settings  # noqa: F401 - hosts is a fixture
 from tests.support.community import OPTIONS, PARTIES, Community
-from veilgrid.deploy.daily.ports import PlanningJob
-from veilgrid.deploy.day_files import last_plan, store_plan
-from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.node.daily import _PlanningThreads
-from veilgrid.deploy.node.health import StatusRegistry, StatusServer, query_health
-from veilgrid.deploy.node.main import DayRunner, is_usable_plan
-from veilgrid.deploy.node.role import ProcessRole
-from veilgrid.deploy.node.serve import serve
+from veilgrid.community.daily.ports import PlanningJob
+from veilgrid.community.gate_closure import PlanningRun
+from veilgrid.home.day_files import last_plan, store_plan
 from veilgrid.machine import START, Compute, Computed, TimerFired
 from veilgrid.masked.messages import DayClosed
+from veilgrid.node.daily import _PlanningThreads
+from veilgrid.node.health import StatusRegistry, StatusServer, query_health
+from veilgrid.node.main import DayRunner, is_usable_plan
+from veilgrid.node.role import ProcessRole
+from veilgrid.node.serve import serve
 from veilgrid.sealed.site.journal_records import SiteOutcome
 
 RUN = PlanningRun(0.0, "2026-06-01")

@@ -22,9 +22,9 @@ from tests.deploy.test_meter_files import (
 from tests.support.billing_service import SLOT_S
 from tests.support.file_owners import contested_files, watch_writes
 from veilgrid.billing.archive import load_revisions
-from veilgrid.deploy.service.billing.bills import Archive
-from veilgrid.deploy.service.process import ProcessMachine
-from veilgrid.deploy.state import PERIOD_RECORDS
+from veilgrid.community.billing.bills import Archive
+from veilgrid.community.process import ProcessMachine
+from veilgrid.community.state import PERIOD_RECORDS
 from veilgrid.errors import InputError
 from veilgrid.report.statements import render_files
 

@@ -6,11 +6,11 @@ import numpy as np
 import pytest
 
 from tests.support.community import veilgrid
-from veilgrid.deploy.daily.calendar import horizon_on, scenario_on
-from veilgrid.deploy.day_files import snapshot_at_gate_closure, tariff_warnings
-from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.node.sealed_inputs import read_sealed_inputs
-from veilgrid.deploy.settings import read_settings
+from veilgrid.community.daily.calendar import horizon_on, scenario_on
+from veilgrid.community.gate_closure import PlanningRun
+from veilgrid.community.settings import read_settings
+from veilgrid.home.day_files import snapshot_at_gate_closure, tariff_warnings
+from veilgrid.node.sealed_inputs import read_sealed_inputs
 from veilgrid.scenario.folders import open_scenario
 
 

@@ -14,20 +14,20 @@ from msgspec.structs import replace
 from tests.support.changing_community import ChangingCommunity, create_hosts
 from tests.support.community import Community, veilgrid
 from tests.support.free_ports import free_ports
+from veilgrid.admin.members.charter import with_new_bus
+from veilgrid.admin.members.descriptions import differences
+from veilgrid.admin.members.host import Host
+from veilgrid.admin.members.network import FLAT_LINE
+from veilgrid.admin.members.service import check_edits
+from veilgrid.admin.preflight import check_files
+from veilgrid.community.daily.prices import day_terms
+from veilgrid.community.gate_closure import PlanningRun
+from veilgrid.community.log.records import ChangeCharter, Charter, Move, Propose, Rejection, digest
+from veilgrid.community.settings import DAILY_INPUTS_PORT_OFFSET
 from veilgrid.control.flexibility.settings import FlexibilitySettings
-from veilgrid.deploy.daily.prices import day_terms
-from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.log.records import ChangeCharter, Charter, Move, Propose, Rejection, digest
-from veilgrid.deploy.members.charter import with_new_bus
-from veilgrid.deploy.members.descriptions import differences
-from veilgrid.deploy.members.host import Host
-from veilgrid.deploy.members.network import FLAT_LINE
-from veilgrid.deploy.members.service import check_edits
-from veilgrid.deploy.node.role import run_name
-from veilgrid.deploy.node.serve import journal_path
-from veilgrid.deploy.preflight import check_files
-from veilgrid.deploy.settings import DAILY_INPUTS_PORT_OFFSET
 from veilgrid.errors import InputError
+from veilgrid.node.role import run_name
+from veilgrid.node.serve import journal_path
 
 
 @pytest.fixture(scope="module")
@@ -179,7 +179,7 @@ def test_a_proposal_with_harmful_files_holds_up_no_other_change(
     answer = community.world.execute("operator", Propose(ChangeCharter(padded, digest(old))))
     assert answer.rejection == Rejection.INVALID_CHARTER
     community.world.run(3)
-    with patch("veilgrid.deploy.members.descriptions.public_scenario") as parse:
+    with patch("veilgrid.admin.members.descriptions.public_scenario") as parse:
         pending = community.call("charter", "show", "anna")["pending"]
     assert len(pending) == 3
     assert parse.call_count == 0

@@ -27,27 +27,27 @@ from tests.support.connected_home import (
 )
 from tests.support.connector_mocks import TOKEN, Clock, EvccMock, HomeAssistantMock
 from veilgrid.cli.deploy.connect import connect
+from veilgrid.community.daily.calendar import horizon_on
+from veilgrid.community.status import ServiceStatus
 from veilgrid.control.clearing import CURVE_LENGTH
-from veilgrid.deploy.connectors.connection import load_connection, load_report, save_connection
-from veilgrid.deploy.connectors.evcc import EvccSession, EvccState
-from veilgrid.deploy.connectors.feed import SampleFeed
-from veilgrid.deploy.connectors.history import save_imported_history, with_imported_history
-from veilgrid.deploy.connectors.home_assistant import watchdog
-from veilgrid.deploy.connectors.home_assistant.actions import calls_for
-from veilgrid.deploy.connectors.home_assistant.client import Client
-from veilgrid.deploy.connectors.home_assistant.sensors import live_sensors
-from veilgrid.deploy.connectors.home_assistant.session import HomeAssistantSession
-from veilgrid.deploy.connectors.member_devices import SetupRequest
-from veilgrid.deploy.connectors.session import Order
-from veilgrid.deploy.connectors.setup import connect_evcc, connect_home_assistant
-from veilgrid.deploy.daily.calendar import horizon_on
-from veilgrid.deploy.devices.wishes import Departure, Wishes, save_wishes
-from veilgrid.deploy.member_data import open_member_data
-from veilgrid.deploy.members.add_device import add_device
-from veilgrid.deploy.node.runner import running_services
-from veilgrid.deploy.service.meters import MeterHistory
-from veilgrid.deploy.service.status import ServiceStatus
 from veilgrid.errors import HandshakeFailed, InputError, SetupError, TransportError
+from veilgrid.home.add_device import add_device
+from veilgrid.home.connectors.connection import load_connection, load_report, save_connection
+from veilgrid.home.connectors.evcc import EvccSession, EvccState
+from veilgrid.home.connectors.feed import SampleFeed
+from veilgrid.home.connectors.history import save_imported_history, with_imported_history
+from veilgrid.home.connectors.home_assistant import watchdog
+from veilgrid.home.connectors.home_assistant.actions import calls_for
+from veilgrid.home.connectors.home_assistant.client import Client
+from veilgrid.home.connectors.home_assistant.sensors import live_sensors
+from veilgrid.home.connectors.home_assistant.session import HomeAssistantSession
+from veilgrid.home.connectors.member_devices import SetupRequest
+from veilgrid.home.connectors.session import Order
+from veilgrid.home.connectors.setup import connect_evcc, connect_home_assistant
+from veilgrid.home.devices.wishes import Departure, Wishes, save_wishes
+from veilgrid.home.member_data import open_member_data
+from veilgrid.home.meters import MeterHistory
+from veilgrid.node.runner import running_services
 from veilgrid.scenario.folders import open_scenario
 
 DAY = date(2026, 6, 2)

@@ -14,28 +14,30 @@ import numpy as np
 import pytest
 
 from tests.support.community import PARTIES, Community
-from veilgrid.deploy.daily import sources
-from veilgrid.deploy.daily.derive import encode_declaration, run_topic
-from veilgrid.deploy.daily.messages import (
+from veilgrid.admin.next_day import set_toml_keys
+from veilgrid.community.daily import sources
+from veilgrid.community.daily.derive import encode_declaration, run_topic
+from veilgrid.community.daily.messages import (
     DailyInputs,
     Declaration,
     OperatorInputs,
     Reading,
     toml_text,
 )
-from veilgrid.deploy.daily.ports import PlanRequest
-from veilgrid.deploy.daily.prices import inputs_topic, price_topic, prices_of, reading_topic
-from veilgrid.deploy.daily.public_parameters import declared_shape, make_declaration
-from veilgrid.deploy.daily.sources import InputsFile, Source, charter_inputs
-from veilgrid.deploy.daily.store import (
+from veilgrid.community.daily.ports import PlanRequest
+from veilgrid.community.daily.prices import inputs_topic, price_topic, prices_of, reading_topic
+from veilgrid.community.daily.public_parameters import declared_shape, make_declaration
+from veilgrid.community.daily.sources import InputsFile, Source, charter_inputs
+from veilgrid.community.daily.store import (
     load_record,
     membership_changes,
     run_deployment,
     settings_for_run,
 )
-from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.http_client import ErrorResponse
-from veilgrid.deploy.log.records import (
+from veilgrid.community.envelopes import exchange_limits_at
+from veilgrid.community.gate_closure import PlanningRun
+from veilgrid.community.http_client import ErrorResponse
+from veilgrid.community.log.records import (
     Close,
     Join,
     Leave,
@@ -45,13 +47,11 @@ from veilgrid.deploy.log.records import (
     Submit,
     Tick,
 )
-from veilgrid.deploy.next_day import set_toml_keys
-from veilgrid.deploy.node.role import session_name
-from veilgrid.deploy.node.sealed_roles import _day_config
-from veilgrid.deploy.service.envelopes import exchange_limits_at
-from veilgrid.deploy.state import DAILY_INPUTS, PLANS, MemoryDisk
+from veilgrid.community.state import DAILY_INPUTS, PLANS, MemoryDisk
 from veilgrid.errors import RunAborted
 from veilgrid.grid.lindistflow import linear_flows
+from veilgrid.node.role import session_name
+from veilgrid.node.sealed_roles import _day_config
 from veilgrid.runtime.driver import EXIT_BUG
 from veilgrid.scenario.folders import open_scenario
 
@@ -278,7 +278,7 @@ def test_a_bug_in_a_planning_run_does_not_end_the_process_that_holds_the_log(
     community: Community, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     request = community.close_gate(NEXT, EVERYBODY)["party-1"]
-    monkeypatch.setattr("veilgrid.deploy.node.main.serve", lambda *_: 1 / 0)
+    monkeypatch.setattr("veilgrid.node.main.serve", lambda *_: 1 / 0)
     result = community.planner("party-1").plan(request)
     assert (result.code == EXIT_BUG, result.is_final) == (False, False)
     assert "has met a bug" in community.registries["party-1"].status.warnings[0]
@@ -342,9 +342,9 @@ def test_a_site_plans_alone_after_an_aborted_run_and_keeps_its_exit_code(
         raise RunAborted("a check has failed")
 
     request = community.close_gate(NEXT, ("operator", *PARTIES, *SITES))["anna-site"]
-    monkeypatch.setattr("veilgrid.deploy.node.main.DayRunner.run", abort)
+    monkeypatch.setattr("veilgrid.node.main.DayRunner.run", abort)
     if is_disk_full:
-        monkeypatch.setattr("veilgrid.deploy.node.main.store_standalone_plan", fail)
+        monkeypatch.setattr("veilgrid.node.main.store_standalone_plan", fail)
     planner = community.planner("anna-site")
     result = planner.plan(request)
     assert (result.code, result.is_final, planner.result["status"]) == (5, True, "aborted")
@@ -429,7 +429,7 @@ def test_a_source_is_not_asked_before_its_retry_after(
         asked_s.append(community.now_s)
         return Reading(problem="Slow down", wait_s=700.0)
 
-    monkeypatch.setattr("veilgrid.deploy.node.main.take_reading", busy)
+    monkeypatch.setattr("veilgrid.node.main.take_reading", busy)
     assert "Slow down" in community.open(NEXT, SITES).inputs.warnings[0]
     assert np.diff(asked_s[:3]).tolist() == [700.0, 700.0]
 

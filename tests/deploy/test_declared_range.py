@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from tests.support.community import veilgrid
-from veilgrid.deploy.daily.messages import OperatorInputs
-from veilgrid.deploy.daily.public_parameters import build_public_parameters, make_declaration
+from veilgrid.community.daily.messages import OperatorInputs
+from veilgrid.community.daily.public_parameters import build_public_parameters, make_declaration
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.sealed.public_parameters_file import PublicParametersFile
 

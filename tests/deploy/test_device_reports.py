@@ -10,7 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from veilgrid.deploy.devices.mqtt_topics import (
+from veilgrid.errors import InputError
+from veilgrid.home.devices.mqtt_topics import (
     LiveSetpoint,
     Schedule,
     apply_report,
@@ -19,15 +20,14 @@ from veilgrid.deploy.devices.mqtt_topics import (
     schedule_message,
     setpoint_messages,
 )
-from veilgrid.deploy.telemetry import (
+from veilgrid.home.telemetry import (
     DeviceState,
     ForecastStep,
     Reports,
     apply_reports,
     read_reports,
 )
-from veilgrid.deploy.telemetry import write_reports as write
-from veilgrid.errors import InputError
+from veilgrid.home.telemetry import write_reports as write
 from veilgrid.scenario.folders import open_scenario
 
 START = datetime(2026, 5, 4, tzinfo=UTC)

@@ -10,17 +10,17 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from veilgrid.deploy.devices.meter_inputs import (
+from veilgrid.grid.contract import Contract
+from veilgrid.grid.network import BusId
+from veilgrid.home.devices.meter_inputs import (
     HttpCredentials,
     IntervalMeter,
     file_reader,
     sum_reader,
     url_reader,
 )
-from veilgrid.deploy.devices.mqtt_topics import unique_labels
-from veilgrid.deploy.devices.site_signals import signal_payloads, site_signals
-from veilgrid.grid.contract import Contract
-from veilgrid.grid.network import BusId
+from veilgrid.home.devices.mqtt_topics import unique_labels
+from veilgrid.home.devices.site_signals import signal_payloads, site_signals
 from veilgrid.scenario.folders import open_scenario
 
 

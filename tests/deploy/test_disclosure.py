@@ -28,15 +28,15 @@ from tests.support.sealed_days import run_cast, run_day, small
 from tests.support.sum_services import offer_mw
 from veilgrid import disclosures
 from veilgrid.billing import program as billing_program
+from veilgrid.community.billing import bill_client, bill_operator, bill_party
+from veilgrid.community.billing.bill_messages import BillDelivery, BillInput
+from veilgrid.community.billing.bills import Note
+from veilgrid.community.recipients import forbidden_parts
+from veilgrid.community.sums import live_slot
+from veilgrid.community.sums.attempts import PartyContext
+from veilgrid.community.sums.messages import SlotResult
 from veilgrid.control import secure_signal
 from veilgrid.coordination.public.public_day import PublicDay, standalone_plans
-from veilgrid.deploy.service.billing import bill_client, bill_operator, bill_party
-from veilgrid.deploy.service.billing.bill_messages import BillDelivery, BillInput
-from veilgrid.deploy.service.billing.bills import Note
-from veilgrid.deploy.service.recipients import forbidden_parts
-from veilgrid.deploy.service.sums import live_slot
-from veilgrid.deploy.service.sums.attempts import PartyContext
-from veilgrid.deploy.service.sums.messages import SlotResult
 from veilgrid.errors import InvariantError
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.machine import Send
@@ -81,7 +81,7 @@ def test_no_code_of_a_community_goes_around_the_guard() -> None:
     opening = re.compile(r"(.*mpc|pads)\.(open\w*|is_any_negative)|(reveal|not)_negative")
     unguarded = re.compile(r"Round|Engine|.*mpc\.reveal\w*|.*\.encrypt")
     opening_count, others = 0, Counter()
-    for package in ("billing", "control", "deploy", "sealed"):
+    for package in ("billing", "control", "community", "home", "admin", "node", "lab", "sealed"):
         for path in (SOURCE / package).rglob("*.py"):
             if not re.search("mpc|Box", text := path.read_text()):
                 continue

@@ -12,31 +12,31 @@ import numpy as np
 import pytest
 
 from tests.tables.test_table import workbook
+from veilgrid.admin import scaffold
+from veilgrid.community.daily.ports import PlanRequest, PlanResult
+from veilgrid.community.daily.stored_plan import StoredSite
+from veilgrid.community.gate_closure import PlanningRun, check_schedule, current_run, next_run
+from veilgrid.community.settings import DeploymentFile, Settings, read_settings
 from veilgrid.coordination.baselines import plan_central
-from veilgrid.deploy import scaffold
-from veilgrid.deploy.daily.ports import PlanRequest, PlanResult
-from veilgrid.deploy.daily.stored_plan import StoredSite
-from veilgrid.deploy.day_files import (
+from veilgrid.errors import InputError
+from veilgrid.grid.day import Day
+from veilgrid.grid.devices import Battery, HeatPump
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.home.day_files import (
     last_plan,
     read_measured_energy,
     reports_folder,
     snapshot_at_gate_closure,
     store_plan,
 )
-from veilgrid.deploy.devices.agent import DeviceAgent, StoredPlans
-from veilgrid.deploy.devices.http import device_handler
-from veilgrid.deploy.gate_closure import PlanningRun, check_schedule, current_run, next_run
-from veilgrid.deploy.node.daily import plan_daily
-from veilgrid.deploy.node.health import StatusRegistry, ThreadServer
-from veilgrid.deploy.node.imbalance_settlement import settle_day, settle_past_days
-from veilgrid.deploy.node.intraday_replan import elapsed_interval_count, fix_elapsed_intervals
-from veilgrid.deploy.node.main import Planner, RunOptions
-from veilgrid.deploy.node.role import site_plan_json
-from veilgrid.deploy.settings import DeploymentFile, Settings, read_settings
-from veilgrid.errors import InputError
-from veilgrid.grid.day import Day
-from veilgrid.grid.devices import Battery, HeatPump
-from veilgrid.grid.lindistflow import Limits
+from veilgrid.home.devices.agent import DeviceAgent, StoredPlans
+from veilgrid.home.devices.http import device_handler
+from veilgrid.node.daily import plan_daily
+from veilgrid.node.health import StatusRegistry, ThreadServer
+from veilgrid.node.imbalance_settlement import settle_day, settle_past_days
+from veilgrid.node.intraday_replan import elapsed_interval_count, fix_elapsed_intervals
+from veilgrid.node.main import Planner, RunOptions
+from veilgrid.node.role import site_plan_json
 from veilgrid.scenario.folders import open_scenario
 
 FIRST = PlanningRun(0.0, "2026-06-01")

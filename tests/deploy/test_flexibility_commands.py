@@ -8,16 +8,16 @@ import pytest
 from click.testing import CliRunner
 
 from tests.support.log_world import LogWorld
+from veilgrid.admin.members.host import Host
 from veilgrid.cli.deploy import flexibility as commands
-from veilgrid.control.flexibility.settings import FlexibilitySettings
-from veilgrid.control.flexibility.terms import Request
-from veilgrid.deploy.log.records import Report
-from veilgrid.deploy.members.host import Host
-from veilgrid.deploy.service.flexibility.requests import (
+from veilgrid.community.flexibility.requests import (
     DeliveryRecord,
     confirmation,
     record_topic,
 )
+from veilgrid.community.log.records import Report
+from veilgrid.control.flexibility.settings import FlexibilitySettings
+from veilgrid.control.flexibility.terms import Request
 from veilgrid.errors import InputError, SetupError
 
 

@@ -13,11 +13,11 @@ from tests.support.billing_service import (
     readings_table,
 )
 from veilgrid.billing.verification import verify_statement
+from veilgrid.community.flexibility.requests import confirmation, make_request, submission_of
+from veilgrid.community.log.records import Report
+from veilgrid.community.state import DELIVERIES
 from veilgrid.control.flexibility.settings import FlexibilitySettings
 from veilgrid.control.site.requests import Delivery
-from veilgrid.deploy.log.records import Report
-from veilgrid.deploy.service.flexibility.requests import confirmation, make_request, submission_of
-from veilgrid.deploy.state import DELIVERIES
 
 DAY = date(2026, 10, 6)
 CLAIMS_KWH = {"anna": 2.5, "ben": 0.0, "cara": 500.0, "dora": 1.25}

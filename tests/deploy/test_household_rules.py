@@ -5,16 +5,16 @@ from dataclasses import replace
 import numpy as np
 
 from tests.support.households import home, series
+from veilgrid.community.daily.calendar import move_to_horizon
+from veilgrid.community.daily.stored_plan import StoredSolution
 from veilgrid.coordination.baselines import (
     fix_run_time_and_conditional_decisions,
     plan_standalone_site,
 )
 from veilgrid.coordination.baselines import plan_central as solve_convex
 from veilgrid.coordination.integer_decisions import violates_decisions
-from veilgrid.deploy.daily.calendar import move_to_horizon
-from veilgrid.deploy.daily.stored_plan import StoredSolution
-from veilgrid.deploy.node.intraday_replan import fix_site_intervals
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.node.intraday_replan import fix_site_intervals
 from veilgrid.plan.carry_over import start_after_day
 
 SIZES = {"charge_max_kw": 5, "discharge_max_kw": 5, "energy_max_kwh": 10}

@@ -8,14 +8,14 @@ import msgspec
 import numpy as np
 import pytest
 
-from veilgrid.deploy import scaffold
-from veilgrid.deploy.day_files import plan_files, snapshot_at_gate_closure, store_plan
-from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.node import imbalance_settlement
-from veilgrid.deploy.node.imbalance_settlement import settle_past_days, settling_in_background
-from veilgrid.deploy.node.role import site_plan_json
-from veilgrid.deploy.settings import read_settings
+from veilgrid.admin import scaffold
+from veilgrid.community.gate_closure import PlanningRun
+from veilgrid.community.settings import read_settings
 from veilgrid.errors import InputError
+from veilgrid.home.day_files import plan_files, snapshot_at_gate_closure, store_plan
+from veilgrid.node import imbalance_settlement
+from veilgrid.node.imbalance_settlement import settle_past_days, settling_in_background
+from veilgrid.node.role import site_plan_json
 from veilgrid.plan.settlement import deviation_payment
 from veilgrid.scenario.folders import open_scenario
 

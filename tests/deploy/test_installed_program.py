@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from veilgrid.admin.attestation import DEVELOPMENT_SUFFIX, PolicyVerifier
 from veilgrid.attest.evidence import binding, encode
 from veilgrid.attest.policy import development_policy
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.deploy.attestation import DEVELOPMENT_SUFFIX, PolicyVerifier
 from veilgrid.secret import SystemRandomness
 
 

@@ -17,30 +17,30 @@ import pytest
 from tests.support.changing_community import ChangingCommunity, create_hosts
 from tests.support.community import veilgrid
 from tests.support.log_world import LogWorld, entry, settings_of
-from veilgrid.deploy.enrolment import make_request, privacy_losses, write_bundles
-from veilgrid.deploy.log.folder import export, log_id, read_state
-from veilgrid.deploy.log.records import ChangeCharter, Charter, Found, Propose, digest
-from veilgrid.deploy.members.admission import (
+from veilgrid.admin.enrolment import make_request, privacy_losses, write_bundles
+from veilgrid.admin.members.admission import (
     Admission,
     decode_admission,
     install_admission,
     make_admission,
 )
-from veilgrid.deploy.members.edited_rules import propose_installed
-from veilgrid.deploy.members.host import Host, provisional_state
-from veilgrid.deploy.members.invitations import (
+from veilgrid.admin.members.edited_rules import propose_installed
+from veilgrid.admin.members.host import Host, provisional_state
+from veilgrid.admin.members.invitations import (
     decode_invitation,
     encode_invitation,
     load_issued,
     lock_issued,
 )
-from veilgrid.deploy.members.join import preview_invitation
-from veilgrid.deploy.members.membership import admit_invited, invite_members, invite_to_restore
-from veilgrid.deploy.members.port import Request, call_operator, sign
-from veilgrid.deploy.members.service import check_edits
-from veilgrid.deploy.preflight import check_files
-from veilgrid.deploy.service.founding import founding_record
-from veilgrid.deploy.settings import read_deployment, read_settings
+from veilgrid.admin.members.join import preview_invitation
+from veilgrid.admin.members.membership import admit_invited, invite_members, invite_to_restore
+from veilgrid.admin.members.port import Request, call_operator, sign
+from veilgrid.admin.members.service import check_edits
+from veilgrid.admin.preflight import check_files
+from veilgrid.community.founding import founding_record
+from veilgrid.community.log.folder import export, log_id, read_state
+from veilgrid.community.log.records import ChangeCharter, Charter, Found, Propose, digest
+from veilgrid.community.settings import read_deployment, read_settings
 from veilgrid.errors import InputError, SetupError, Unreachable
 from veilgrid.runtime.audit_log import fresh_signer
 from veilgrid.scenario.folders import open_scenario
@@ -180,7 +180,7 @@ def test_a_new_invitation_withdraws_the_key_that_has_used_the_earlier_one(
     invite_to_restore(dso, "anna", expires_s)
     foreign = make_request(community.home / "thief", "anna", (), ("home-1",), "127.0.0.1", 0)
     with (
-        patch("veilgrid.deploy.members.host.sleep", side_effect=SystemExit),
+        patch("veilgrid.admin.members.host.sleep", side_effect=SystemExit),
         pytest.raises(SystemExit),
     ):
         admit_invited(Host.open(dso), "anna", foreign.read_bytes(), time.time())
@@ -501,7 +501,7 @@ def test_a_member_leaves_and_returns_to_its_account(community: ChangingCommunity
     # The operator passes on the notice of a member whose process is stopped.
     community.world.world.crash("anna-site")
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr("veilgrid.deploy.members.host._POLLS_MAX", 4)
+        patched.setattr("veilgrid.admin.members.host._POLLS_MAX", 4)
         community.call("member", "leave", "anna")
     assert community.members() == set()
     assert "join home-1 " in veilgrid("member", "invite", community.dso, "home-1")

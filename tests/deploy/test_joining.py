@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 from tests.support.community import veilgrid
-from veilgrid.deploy.enrolment import decode_request, install_bundle, party_keys
-from veilgrid.deploy.node.sealed_inputs import read_sealed_inputs
-from veilgrid.deploy.preflight import check_files
-from veilgrid.deploy.settings import read_deployment, read_settings
+from veilgrid.admin.enrolment import decode_request, install_bundle, party_keys
+from veilgrid.admin.preflight import check_files
+from veilgrid.community.settings import read_deployment, read_settings
 from veilgrid.errors import InputError, SetupError
+from veilgrid.node.sealed_inputs import read_sealed_inputs
 from veilgrid.scenario.folders import open_scenario, save_scenario
 
 

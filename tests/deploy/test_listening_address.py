@@ -6,7 +6,7 @@ import socket
 import pytest
 
 from tests.support.community import veilgrid
-from veilgrid.deploy.settings import read_settings
+from veilgrid.community.settings import read_settings
 from veilgrid.runtime import addresses
 
 

@@ -16,18 +16,18 @@ from prometheus_client import CollectorRegistry
 
 from tests.support.community import Community, veilgrid
 from tests.support.free_ports import free_ports
+from veilgrid.admin.maintenance import Maintenance, background_maintenance, renew_certificate
+from veilgrid.admin.next_day import set_toml_keys
+from veilgrid.admin.preflight import check_files
+from veilgrid.admin.service_files import write_services
 from veilgrid.committee.server.node import current_queries
-from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.maintenance import Maintenance, background_maintenance, renew_certificate
-from veilgrid.deploy.next_day import set_toml_keys
-from veilgrid.deploy.node.health import StatusRegistry
-from veilgrid.deploy.preflight import check_files
-from veilgrid.deploy.service.founding import founding_record
-from veilgrid.deploy.service_files import write_services
-from veilgrid.deploy.settings import read_settings
-from veilgrid.deploy.state import JOURNALS, MemoryDisk
+from veilgrid.community.founding import founding_record
+from veilgrid.community.gate_closure import PlanningRun
+from veilgrid.community.settings import read_settings
+from veilgrid.community.state import JOURNALS, MemoryDisk
 from veilgrid.errors import InputError, SetupError
 from veilgrid.machine import START, TimerFired
+from veilgrid.node.health import StatusRegistry
 from veilgrid.pki import Authority, validity_of
 
 ROOT = Path(__file__).parents[2]

@@ -10,11 +10,11 @@ from textwrap import indent
 import pytest
 
 from tests.support.community import Community, veilgrid
-from veilgrid.deploy.day_files import data_warnings, snapshot_at_gate_closure
-from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.service.forecasts import open_member_history
-from veilgrid.deploy.settings import read_settings
+from veilgrid.community.gate_closure import PlanningRun
+from veilgrid.community.settings import read_settings
 from veilgrid.errors import InputError
+from veilgrid.home.day_files import data_warnings, snapshot_at_gate_closure
+from veilgrid.home.forecasts import open_member_history
 from veilgrid.scenario.folders import open_scenario
 
 PAGE = (Path(__file__).parents[2] / "docs" / "member-data.md").read_text()

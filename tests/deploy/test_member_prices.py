@@ -4,9 +4,9 @@ import pytest
 
 from tests.support.community import PARTIES, Community
 from tests.support.community_log import LocalLog
-from veilgrid.deploy.daily.store import settings_for_run
-from veilgrid.deploy.day_files import snapshot_at_gate_closure
-from veilgrid.deploy.gate_closure import PlanningRun
+from veilgrid.community.daily.store import settings_for_run
+from veilgrid.community.gate_closure import PlanningRun
+from veilgrid.home.day_files import snapshot_at_gate_closure
 from veilgrid.scenario.folders import open_scenario
 
 RUN = PlanningRun(0.0, "2026-10-25")

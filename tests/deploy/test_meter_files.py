@@ -21,20 +21,20 @@ from click.testing import CliRunner
 import veilgrid
 from tests.support.billing_oracle import allocate_by_definition
 from tests.support.billing_service import BUSES, PARTIES, BillingService, buying_prices, horizon_of
+from veilgrid.admin.members.rules import check_charter
 from veilgrid.billing.archive import load_revisions
 from veilgrid.cli import cli as veilgrid_cli
 from veilgrid.cli.deploy.member import member as member_commands
-from veilgrid.deploy.daily.calendar import move_to_horizon
-from veilgrid.deploy.log.records import Join, Leave
-from veilgrid.deploy.members.rules import check_charter
-from veilgrid.deploy.service.billing import bill_operator, hosted_history, supplied
-from veilgrid.deploy.service.billing.bills import Note
-from veilgrid.deploy.service.billing.hosted_history import hosted_net_demand
-from veilgrid.deploy.service.billing.meter_files import MeterFiles
-from veilgrid.deploy.service.billing.supplied import plan_supply
-from veilgrid.deploy.service.forecasts import forecast_site
-from veilgrid.deploy.service.meter_folder import MeterFolder
+from veilgrid.community.billing import bill_operator, hosted_history, supplied
+from veilgrid.community.billing.bills import Note
+from veilgrid.community.billing.hosted_history import hosted_net_demand
+from veilgrid.community.billing.meter_files import MeterFiles
+from veilgrid.community.billing.supplied import plan_supply
+from veilgrid.community.daily.calendar import move_to_horizon
+from veilgrid.community.log.records import Join, Leave
+from veilgrid.community.meter_folder import MeterFolder
 from veilgrid.errors import InputError
+from veilgrid.home.forecasts import forecast_site
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.web.statement_links import create_statement_app
 

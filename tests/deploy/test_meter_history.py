@@ -9,7 +9,11 @@ import numpy as np
 import pytest
 
 from veilgrid.billing.terms import BillingTerms, Member
-from veilgrid.deploy.devices.readings import (
+from veilgrid.community.billing.bill_messages import Account, BillJob
+from veilgrid.community.billing.site_readings import load_local_readings
+from veilgrid.community.state import MemoryDisk, StateError, StateStore
+from veilgrid.grid.horizon import Horizon
+from veilgrid.home.devices.readings import (
     GRID,
     Sample,
     parse_site_message,
@@ -17,11 +21,7 @@ from veilgrid.deploy.devices.readings import (
     range_problem,
     reading_owner,
 )
-from veilgrid.deploy.service.billing.bill_messages import Account, BillJob
-from veilgrid.deploy.service.billing.site_readings import load_local_readings
-from veilgrid.deploy.service.meters import GRID_TABLE, INTERPOLATED_TABLE, MeterHistory
-from veilgrid.deploy.state import MemoryDisk, StateError, StateStore
-from veilgrid.grid.horizon import Horizon
+from veilgrid.home.meters import GRID_TABLE, INTERPOLATED_TABLE, MeterHistory
 from veilgrid.tables.diagnostics import Diagnostics
 
 START = datetime(2026, 5, 4, 22, tzinfo=UTC)

@@ -11,10 +11,10 @@ from msgspec.structs import replace
 from tests.deploy.test_meter_files import drop
 from tests.deploy.test_service_billing_faults import new_identity
 from tests.support.billing_service import BillingService
-from veilgrid.deploy.log.records import Charter, Join, Propose
-from veilgrid.deploy.members.host import Host
-from veilgrid.deploy.service.billing.meter_files import MeterFiles
-from veilgrid.deploy.service.billing.supplied import plan_supply
+from veilgrid.admin.members.host import Host
+from veilgrid.community.billing.meter_files import MeterFiles
+from veilgrid.community.billing.supplied import plan_supply
+from veilgrid.community.log.records import Charter, Join, Propose
 from veilgrid.errors import InputError
 
 DAY = date(2026, 10, 22)

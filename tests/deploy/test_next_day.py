@@ -7,12 +7,12 @@ import pytest
 from click.testing import CliRunner, Result
 
 import veilgrid
+from veilgrid.admin import next_day
 from veilgrid.cli import cli
-from veilgrid.deploy import next_day
-from veilgrid.deploy.node.role import run_name
-from veilgrid.deploy.node.sealed_inputs import read_sealed_inputs
-from veilgrid.deploy.settings import read_deployment, read_settings
+from veilgrid.community.settings import read_deployment, read_settings
 from veilgrid.errors import InputError, SetupError
+from veilgrid.node.role import run_name
+from veilgrid.node.sealed_inputs import read_sealed_inputs
 
 
 def invoke(*arguments: str) -> Result:

@@ -15,9 +15,9 @@ from tests.deploy.test_price_feeds import (  # noqa: F401 - server is a fixture
     server,
 )
 from tests.support.vtn import running_vtn
-from veilgrid.deploy.daily.openadr import event_limits, shortfall_reports
-from veilgrid.deploy.daily.sources import Source, read_source
-from veilgrid.deploy.service.flexibility.openadr import OpenAdrServer
+from veilgrid.community.daily.openadr import event_limits, shortfall_reports
+from veilgrid.community.daily.sources import Source, read_source
+from veilgrid.community.flexibility.openadr import OpenAdrServer
 
 START_S = TIMES[0].timestamp()
 PROGRAMS = [{"id": "p1", "programName": "street"}]

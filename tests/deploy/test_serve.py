@@ -12,12 +12,12 @@ import msgspec
 import pytest
 
 from tests.support.free_ports import free_ports
-from veilgrid.deploy import scaffold
-from veilgrid.deploy.node.health import StatusRegistry, StatusServer, query_health
-from veilgrid.deploy.node.serve import ProtocolSpec, ServeOptions, serve
-from veilgrid.deploy.settings import Settings, read_settings
+from veilgrid.admin import scaffold
+from veilgrid.community.settings import Settings, read_settings
 from veilgrid.errors import RunMismatch, SetupError, Unreachable
 from veilgrid.machine import START, Decide, Effect, Event, Persist, TimerFired
+from veilgrid.node.health import StatusRegistry, StatusServer, query_health
+from veilgrid.node.serve import ProtocolSpec, ServeOptions, serve
 
 
 class Ended(msgspec.Struct, frozen=True, tag=True):

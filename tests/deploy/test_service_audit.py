@@ -7,12 +7,12 @@ import numpy as np
 import pytest
 
 from tests.support.sum_services import DAY, INTERVALS, SumServices, offer_mw, signer_of
+from veilgrid.community.meter_folder import MeterFolder
+from veilgrid.community.operator import operator_machine
+from veilgrid.community.state import SAMPLED_OFFERS
+from veilgrid.community.sums.messages import AttemptMessage, SlotInput, SlotResult
 from veilgrid.control.clearing import CURVE_LENGTH
 from veilgrid.control.signal import SIGNAL_RESOLUTION, LiveSignal, SignalRules
-from veilgrid.deploy.service.meter_folder import MeterFolder
-from veilgrid.deploy.service.operator import operator_machine
-from veilgrid.deploy.service.sums.messages import AttemptMessage, SlotInput, SlotResult
-from veilgrid.deploy.state import SAMPLED_OFFERS
 from veilgrid.machine import Send
 
 NAMES = ["anna", "ben", "cara", "dora", "emil", "finn", "gus"]

@@ -21,9 +21,9 @@ from tests.support.billing_service import (
     readings_table,
 )
 from tests.support.web_client import application, get
-from veilgrid.deploy.log.records import ChangeCharter, Charter, Join, Leave, digest
-from veilgrid.deploy.service.billing.bill_tables import SubstationMeter
-from veilgrid.deploy.service.billing.contracts import read_member_shares
+from veilgrid.community.billing.bill_tables import SubstationMeter
+from veilgrid.community.billing.contracts import read_member_shares
+from veilgrid.community.log.records import ChangeCharter, Charter, Join, Leave, digest
 from veilgrid.errors import InputError
 from veilgrid.tables.reader import Diagnostics
 from veilgrid.web.processes import ProcessMonitor

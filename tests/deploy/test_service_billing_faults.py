@@ -25,12 +25,9 @@ from tests.support.billing_service import (
 )
 from veilgrid.billing.terms import Member
 from veilgrid.billing.totals import MeterSeries
-from veilgrid.deploy.daily.messages import Reading
-from veilgrid.deploy.daily.prices import price_topic
-from veilgrid.deploy.log.records import Close, Leave, Rejection, ReplaceKey, Report, Submit
-from veilgrid.deploy.service.billing import bill_operator, bill_site, site_readings
-from veilgrid.deploy.service.billing.bill_client import Draft
-from veilgrid.deploy.service.billing.bill_messages import (
+from veilgrid.community.billing import bill_operator, bill_site, site_readings
+from veilgrid.community.billing.bill_client import Draft
+from veilgrid.community.billing.bill_messages import (
     Account,
     BillDelivery,
     BillIndex,
@@ -42,19 +39,22 @@ from veilgrid.deploy.service.billing.bill_messages import (
     CertifiedInput,
     Claims,
 )
-from veilgrid.deploy.service.billing.bills import Note
-from veilgrid.deploy.service.billing.periods import make_bill_job, recent_periods
-from veilgrid.deploy.service.billing.slots import (
+from veilgrid.community.billing.bills import Note
+from veilgrid.community.billing.periods import make_bill_job, recent_periods
+from veilgrid.community.billing.slots import (
     OFFLINE_WAIT_S,
     SlotState,
     bill_topic,
     is_group_large_enough,
     terms_topic,
 )
-from veilgrid.deploy.service.directory import Directory
-from veilgrid.deploy.service.messages import Message
-from veilgrid.deploy.settings import Settings
-from veilgrid.deploy.state import BILL_ATTEMPTS, BILLS_COLLECTED, MemoryDisk, StateStore
+from veilgrid.community.daily.messages import Reading
+from veilgrid.community.daily.prices import price_topic
+from veilgrid.community.directory import Directory
+from veilgrid.community.log.records import Close, Leave, Rejection, ReplaceKey, Report, Submit
+from veilgrid.community.messages import Message
+from veilgrid.community.settings import Settings
+from veilgrid.community.state import BILL_ATTEMPTS, BILLS_COLLECTED, MemoryDisk, StateStore
 from veilgrid.machine import Received, Send
 from veilgrid.mpc.inputs.client import Mailbox
 from veilgrid.runtime.codec import Codec

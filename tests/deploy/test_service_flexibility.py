@@ -17,29 +17,29 @@ from prometheus_client import generate_latest
 from tests.support.community_log import LocalLog
 from tests.support.sum_services import FixedInputs, SumServices, no_bills, offer_mw, signer_of
 from tests.support.vtn import running_vtn
+from veilgrid.community.daily.sources import charter_inputs, read_inputs_file
+from veilgrid.community.directory import Directory
+from veilgrid.community.flexibility.openadr import OpenAdrServer
+from veilgrid.community.flexibility.requests import make_request, submission_of, timeline_at
+from veilgrid.community.flexibility.site import shifted_kwh
+from veilgrid.community.flexibility.slots import unrecorded_requests
+from veilgrid.community.flexibility.status import flexibility_status
+from veilgrid.community.log.records import Report, Submit, Topic
+from veilgrid.community.operator import operator_machine
+from veilgrid.community.party import party_machine
+from veilgrid.community.process import Context
+from veilgrid.community.site import site_machine
+from veilgrid.community.status import ServiceStatus
+from veilgrid.community.sums.messages import Slot, SlotResult
 from veilgrid.control.clearing import BUY_POSITION, CURVE_LENGTH
 from veilgrid.control.flexibility.availability import Availability
 from veilgrid.control.flexibility.firm import FlexibilityQuery
 from veilgrid.control.flexibility.settings import FlexibilitySettings
 from veilgrid.control.flexibility.terms import Headroom, Request, request_at
 from veilgrid.control.site.requests import Delivery, SiteFlexibility
-from veilgrid.deploy.daily.sources import charter_inputs, read_inputs_file
-from veilgrid.deploy.log.records import Report, Submit, Topic
-from veilgrid.deploy.node.health import StatusRegistry
-from veilgrid.deploy.service.directory import Directory
-from veilgrid.deploy.service.flexibility.openadr import OpenAdrServer
-from veilgrid.deploy.service.flexibility.requests import make_request, submission_of, timeline_at
-from veilgrid.deploy.service.flexibility.site import shifted_kwh
-from veilgrid.deploy.service.flexibility.slots import unrecorded_requests
-from veilgrid.deploy.service.flexibility.status import flexibility_status
-from veilgrid.deploy.service.operator import operator_machine
-from veilgrid.deploy.service.party import party_machine
-from veilgrid.deploy.service.process import Context
-from veilgrid.deploy.service.site import site_machine
-from veilgrid.deploy.service.status import ServiceStatus
-from veilgrid.deploy.service.sums.messages import Slot, SlotResult
 from veilgrid.errors import InputError
 from veilgrid.machine import START, Compute, Computed, Send, TimerFired
+from veilgrid.node.health import StatusRegistry
 from veilgrid.secret import SeededRandomness
 
 NAMES = ["anna", "ben", "cara", "dora", "emil"]

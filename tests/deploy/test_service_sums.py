@@ -12,17 +12,17 @@ from tests.support import sum_services
 from tests.support.live_sum import measure
 from tests.support.recorded_days import community_tables, write_community
 from tests.support.sum_services import DAY, SumServices, offer_mw, signer_of
+from veilgrid.community.envelopes import envelope_query, exchange_limits_at
+from veilgrid.community.sums import attempts
+from veilgrid.community.sums.messages import AttemptMessage, Slot, SlotInput, SlotResult
 from veilgrid.control import secure_signal
 from veilgrid.control.clearing import BUY_POSITION
 from veilgrid.control.policy import CAPACITY_HOURS_MAX
 from veilgrid.control.secure_envelopes import KNOT_COUNT
 from veilgrid.control.signal import FADE_S, SIGNAL_RESOLUTION, LiveSignal, SignalRules
-from veilgrid.deploy.node.health import StatusRegistry
-from veilgrid.deploy.service.envelopes import envelope_query, exchange_limits_at
-from veilgrid.deploy.service.sums import attempts
-from veilgrid.deploy.service.sums.messages import AttemptMessage, Slot, SlotInput, SlotResult
 from veilgrid.machine import Send
 from veilgrid.mpc.noise import discrete_gaussian
+from veilgrid.node.health import StatusRegistry
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.sealed.public_parameters_file import PublicParametersFile
 

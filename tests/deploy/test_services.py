@@ -16,32 +16,32 @@ from msgspec.structs import replace
 from tests.support.community import veilgrid
 from tests.support.community_log import LocalLog
 from tests.support.free_ports import free_ports
+from veilgrid.community.billing.bill_messages import BillJob
+from veilgrid.community.billing.periods import Period, make_bill_job
+from veilgrid.community.billing.site_readings import load_local_readings
+from veilgrid.community.daily.calendar import horizon_on
+from veilgrid.community.daily.messages import DailyInputs, OperatorInputs
+from veilgrid.community.daily.store import save_record
+from veilgrid.community.directory import Directory
+from veilgrid.community.envelopes import envelope_query
+from veilgrid.community.gate_closure import PlanningRun
+from veilgrid.community.settings import HttpFile, Settings, read_settings
+from veilgrid.community.state import STORED_ENERGY, WRITE_BUDGETS, MemoryDisk
+from veilgrid.community.status import ServiceStatus
 from veilgrid.control.clearing import OFFER_LENGTH
-from veilgrid.deploy.daily.calendar import horizon_on
-from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
-from veilgrid.deploy.daily.store import save_record
-from veilgrid.deploy.day_files import read_forecast_errors, snapshot_at_gate_closure, store_plan
-from veilgrid.deploy.devices.agent import StoredPlans
-from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
-from veilgrid.deploy.devices.readings import parse_site_message
-from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.node.intraday_replan import fix_elapsed_intervals
-from veilgrid.deploy.node.role import site_plan_json
-from veilgrid.deploy.node.runner import _device_tasks
-from veilgrid.deploy.service.billing.bill_messages import BillJob
-from veilgrid.deploy.service.billing.periods import Period, make_bill_job
-from veilgrid.deploy.service.billing.site_readings import load_local_readings
-from veilgrid.deploy.service.controller import Controller
-from veilgrid.deploy.service.directory import Directory
-from veilgrid.deploy.service.envelopes import envelope_query
-from veilgrid.deploy.service.meters import MeterHistory
-from veilgrid.deploy.service.planned_day import load_planned_day
-from veilgrid.deploy.service.status import ServiceStatus
-from veilgrid.deploy.settings import HttpFile, Settings, read_settings
-from veilgrid.deploy.state import STORED_ENERGY, WRITE_BUDGETS, MemoryDisk
 from veilgrid.errors import InputError
 from veilgrid.forecast.export import forecast_day
 from veilgrid.forecast.rolling import extend_scenario
+from veilgrid.home.controller import Controller
+from veilgrid.home.day_files import read_forecast_errors, snapshot_at_gate_closure, store_plan
+from veilgrid.home.devices.agent import StoredPlans
+from veilgrid.home.devices.mqtt_topics import LiveSetpoint
+from veilgrid.home.devices.readings import parse_site_message
+from veilgrid.home.meters import MeterHistory
+from veilgrid.home.planned_day import load_planned_day
+from veilgrid.node.intraday_replan import fix_elapsed_intervals
+from veilgrid.node.role import site_plan_json
+from veilgrid.node.runner import _device_tasks
 from veilgrid.scenario.folders import open_scenario, save_scenario
 from veilgrid.tables.reader import Diagnostics
 
@@ -426,7 +426,7 @@ def test_the_community_price_needs_a_unit_and_a_daily_deployment(tmp_path: Path)
 
 def test_a_stored_envelope_limits_the_controller_and_is_served(site: Settings, monkeypatch) -> None:
     monkeypatch.setattr(
-        "veilgrid.deploy.service.controller.load_planned_day",
+        "veilgrid.home.controller.load_planned_day",
         lambda *arguments: replaced(load_planned_day(*arguments), needs_envelopes=True),
     )
     closed = bid(site)

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from veilgrid.deploy import state
-from veilgrid.deploy.state import MemoryDisk, OnDamage, StateError, StateStore
+from veilgrid.community import state
+from veilgrid.community.state import MemoryDisk, OnDamage, StateError, StateStore
 from veilgrid.files import atomic_folder, write_file
 
 DAY = "2026-06-01"

@@ -22,7 +22,7 @@ from tests.support.connector_mocks import Clock, HomeAssistantMock
 from tests.support.running_community import NOW_S, RunningCommunity
 from tests.support.web_client import TOKEN
 from veilgrid.cli.serve import job_command
-from veilgrid.deploy.node.health import ThreadServer
+from veilgrid.node.health import ThreadServer
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.report.results import write_run

@@ -29,10 +29,10 @@ from tests.support.forked_command import ForkedCommand
 from tests.support.free_ports import free_ports
 from veilgrid.cli import cli
 from veilgrid.committee.messages import CoordinatorRecord, PartyRecord
-from veilgrid.deploy.node.health import query_health
-from veilgrid.deploy.node.serve import journal_path
-from veilgrid.deploy.settings import read_settings
+from veilgrid.community.settings import read_settings
 from veilgrid.errors import ConfigError, SetupError
+from veilgrid.node.health import query_health
+from veilgrid.node.serve import journal_path
 from veilgrid.pki import anonymous_client_context
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.journal import Journal

@@ -32,10 +32,10 @@ from veilgrid.analytics.inputs.table import open_table
 from veilgrid.analytics.market.run import clear_round
 from veilgrid.committee.messages import CoordinatorRecord, PartyRecord
 from veilgrid.committee.multiplexer import QueryRecord
-from veilgrid.deploy.node.health import query_health
-from veilgrid.deploy.node.serve import journal_path
-from veilgrid.deploy.settings import read_settings
+from veilgrid.community.settings import read_settings
 from veilgrid.errors import InputError, SetupError
+from veilgrid.node.health import query_health
+from veilgrid.node.serve import journal_path
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.journal import Journal
 from veilgrid.runtime.simulator import canary_encodings

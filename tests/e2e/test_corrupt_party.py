@@ -23,12 +23,12 @@ from tests.support.community import veilgrid
 from tests.support.forked_command import ForkedCommand
 from tests.support.free_ports import free_ports
 from tests.support.small_day import LIGHT, small_day, small_scenario
+from veilgrid.community.settings import read_settings
 from veilgrid.control.bid import standalone_plan
 from veilgrid.coordination.baselines import plan_central
-from veilgrid.deploy.day_files import plan_files
-from veilgrid.deploy.settings import read_settings
 from veilgrid.errors import RunAborted
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.home.day_files import plan_files
 from veilgrid.machine import Effect
 from veilgrid.mpc.messages import Aborted
 from veilgrid.mpc.party.party import Party

@@ -14,14 +14,14 @@ from tests.support.community import veilgrid
 from tests.support.forked_command import ForkedCommand
 from tests.support.free_ports import free_ports
 from tests.support.small_day import small_scenario
+from veilgrid.admin.next_day import set_toml_keys
+from veilgrid.community.settings import read_settings
+from veilgrid.community.status import ServiceStatus
 from veilgrid.control.bid import standalone_plan
-from veilgrid.deploy.devices.agent import StoredPlans
-from veilgrid.deploy.next_day import set_toml_keys
-from veilgrid.deploy.node.health import PlainHandler, ThreadServer
-from veilgrid.deploy.service.controller import Controller
-from veilgrid.deploy.service.planned_day import controlled_runs, load_planned_day
-from veilgrid.deploy.service.status import ServiceStatus
-from veilgrid.deploy.settings import read_settings
+from veilgrid.home.controller import Controller
+from veilgrid.home.devices.agent import StoredPlans
+from veilgrid.home.planned_day import controlled_runs, load_planned_day
+from veilgrid.node.health import PlainHandler, ThreadServer
 from veilgrid.scenario.folders import open_scenario, save_scenario
 
 pytestmark = pytest.mark.slow

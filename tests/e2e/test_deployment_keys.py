@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from tests.support.node_machines import MESSAGES, Vote
-from veilgrid.deploy import scaffold
-from veilgrid.deploy.keys import KeyFolder, RotationStep
-from veilgrid.deploy.settings import read_settings
+from veilgrid.admin import scaffold
+from veilgrid.admin.keys import KeyFolder, RotationStep
+from veilgrid.community.settings import read_settings
 from veilgrid.machine import NodeId
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.link import LinkLimits

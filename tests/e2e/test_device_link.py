@@ -20,14 +20,14 @@ from paho.mqtt import client as mqtt
 from paho.mqtt.enums import CallbackAPIVersion
 
 from tests.deploy.test_device_reports import BATTERY
-from veilgrid.deploy.devices.agent import DeviceAgent
-from veilgrid.deploy.devices.http import device_handler
-from veilgrid.deploy.devices.meter_inputs import TopicReader
-from veilgrid.deploy.devices.mqtt_link import DeviceLink
-from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint, Schedule
-from veilgrid.deploy.mqtt import Broker
-from veilgrid.deploy.node.health import ThreadServer
+from veilgrid.community.mqtt import Broker
 from veilgrid.errors import TransportError
+from veilgrid.home.devices.agent import DeviceAgent
+from veilgrid.home.devices.http import device_handler
+from veilgrid.home.devices.meter_inputs import TopicReader
+from veilgrid.home.devices.mqtt_link import DeviceLink
+from veilgrid.home.devices.mqtt_topics import LiveSetpoint, Schedule
+from veilgrid.node.health import ThreadServer
 from veilgrid.pki import Authority
 
 PROGRAM = shutil.which("mosquitto", path=f"{os.environ.get('PATH', '')}:/usr/sbin")

@@ -10,7 +10,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from veilgrid.deploy.log.records import is_run_by_operator
+from veilgrid.community.log.records import is_run_by_operator
 
 
 @pytest.mark.slow

@@ -18,8 +18,8 @@ from tests.support.free_ports import free_ports
 from tests.support.small_day import LIGHT, small_day, small_scenario
 from veilgrid.attest.software import SoftwareProvider
 from veilgrid.coordination.baselines import plan_central
-from veilgrid.deploy.cometbft.engine import INSTALL_ADVICE, find_engine
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.lab.cometbft.engine import INSTALL_ADVICE, find_engine
 
 pytestmark = pytest.mark.slow
 DAY_ENDED = re.compile("planning has finished|converged: cost")

@@ -15,8 +15,8 @@ from tests.support.command import call
 from tests.support.sealed_days import small
 from veilgrid.coordination.baselines import plan_central
 from veilgrid.coordination.outcome import Interrupted, Progress
-from veilgrid.deploy.local.sealed import ProcessSolver
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.lab.sealed import ProcessSolver
 from veilgrid.ledger.pbft.export import check_export
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.scenario.folders import save_scenario

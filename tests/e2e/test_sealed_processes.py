@@ -7,10 +7,10 @@ from typing import Any
 
 from tests.support.sealed_days import small
 from veilgrid.coordination.public.public_day import SETTINGS, PublicDay
-from veilgrid.deploy.local.progress import BidsGathered, ProgressEvent
-from veilgrid.deploy.local.sealed import Participants, sealed_specs
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.lab.progress import BidsGathered, ProgressEvent
+from veilgrid.lab.sealed import Participants, sealed_specs
 from veilgrid.machine import NodeId
 from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.sealed.messages import AbortNotice, AgentOutcome, PartyOutcome

@@ -19,7 +19,7 @@ import pytest
 
 from tests.support.command import call
 from veilgrid.cli import cli
-from veilgrid.deploy.node.health import StatusRegistry, StatusServer
+from veilgrid.node.health import StatusRegistry, StatusServer
 
 SERVE = [sys.executable, "-m", "veilgrid", "serve"]
 

@@ -17,9 +17,9 @@ from tests.support.forked_command import ForkedCommand
 from tests.support.sealed_days import small
 from tests.support.small_day import small_day
 from veilgrid.coordination.baselines import plan_central
-from veilgrid.deploy.local.masked import ProcessCounts, running_processes
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.lab.masked import ProcessCounts, running_processes
 from veilgrid.ledger.day.client import Timeouts
 from veilgrid.machine import NodeId
 from veilgrid.masked.messages import DayResult

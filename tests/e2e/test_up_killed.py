@@ -15,9 +15,9 @@ from tests.support.file_owners import WRITES_VARIABLE, contested_files, read_wri
 from tests.support.forked_command import TIMEOUT_S, ForkedCommand
 from tests.support.free_ports import free_ports
 from tests.support.small_day import small_scenario
-from veilgrid.deploy.node.process_lock import check_not_running
-from veilgrid.deploy.settings import read_settings
+from veilgrid.community.settings import read_settings
 from veilgrid.errors import SetupError
+from veilgrid.node.process_lock import check_not_running
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,7 @@ import pytest
 from veilgrid import InputError, Limits, open_scenario, plan_day
 from veilgrid.bench.dispatch import replicate_feeder
 from veilgrid.coordination import baselines, network_step
-from veilgrid.deploy.local.sealed import run_sealed
+from veilgrid.lab.sealed import run_sealed
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.sealed import size_limits
 

@@ -13,10 +13,10 @@ from veilgrid.analytics.dp.budget import open_budget
 from veilgrid.analytics.market.store import MarketHistory
 from veilgrid.analytics.reputation.store import RoundHistory
 from veilgrid.cli import cli
-from veilgrid.deploy.node.role_wiring import build_process_role
-from veilgrid.deploy.node.serve import ProtocolSpec, journal_path
-from veilgrid.deploy.settings import read_settings
+from veilgrid.community.settings import read_settings
 from veilgrid.ledger.pbft.export import check_export
+from veilgrid.node.role_wiring import build_process_role
+from veilgrid.node.serve import ProtocolSpec, journal_path
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.journal import Journal
 

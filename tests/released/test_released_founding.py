@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 
 from tests.support.log_world import TODAY, TOMORROW, LogWorld
-from veilgrid.deploy.daily.messages import DailyInputs
-from veilgrid.deploy.daily.store import load_record
-from veilgrid.deploy.log.folder import read_state
-from veilgrid.deploy.service import founding
-from veilgrid.deploy.settings import read_settings
+from veilgrid.community import founding
+from veilgrid.community.daily.messages import DailyInputs
+from veilgrid.community.daily.store import load_record
+from veilgrid.community.log.folder import read_state
+from veilgrid.community.settings import read_settings
 
 HOSTS = {
     "dso": ("operator", "party-1", "party-2", "site-1"),

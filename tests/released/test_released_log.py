@@ -17,12 +17,12 @@ import msgspec
 import pytest
 
 from tests.support.billing_service import BillingService
-from veilgrid.deploy.log.execution import LogApplication
-from veilgrid.deploy.log.folder import open_wal, read_state
-from veilgrid.deploy.log.view import LogState
-from veilgrid.deploy.service.billing.bill_messages import BillJob
-from veilgrid.deploy.service.billing.periods import make_bill_job, recent_periods
-from veilgrid.deploy.service.directory import Directory
+from veilgrid.community.billing.bill_messages import BillJob
+from veilgrid.community.billing.periods import make_bill_job, recent_periods
+from veilgrid.community.directory import Directory
+from veilgrid.community.log.execution import LogApplication
+from veilgrid.community.log.folder import open_wal, read_state
+from veilgrid.community.log.view import LogState
 from veilgrid.ledger.pbft.service import Context
 
 STATE_SHA256 = "4f5e5f189d60e547a83c0ae7a5579306d424d831c35c6dfcd151ca703bf7aa68"

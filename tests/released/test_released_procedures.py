@@ -9,12 +9,12 @@ from msgspec.structs import replace
 
 from tests.support.changing_community import PARTY_HOSTS, ChangingCommunity, create_hosts
 from tests.support.community import veilgrid
-from veilgrid.deploy.log.changes import is_key_rotation
-from veilgrid.deploy.log.records import Charter
-from veilgrid.deploy.members.edited_rules import propose_installed
-from veilgrid.deploy.members.host import Host
-from veilgrid.deploy.members.network import public_scenario
-from veilgrid.deploy.members.service import check_edits
+from veilgrid.admin.members.edited_rules import propose_installed
+from veilgrid.admin.members.host import Host
+from veilgrid.admin.members.network import public_scenario
+from veilgrid.admin.members.service import check_edits
+from veilgrid.community.log.changes import is_key_rotation
+from veilgrid.community.log.records import Charter
 from veilgrid.errors import InputError
 
 

@@ -8,9 +8,9 @@ import numpy as np
 
 from tests.released.test_released_log import TOTAL_CENTS
 from tests.support.billing_service import BillingService
-from veilgrid.deploy.log.folder import read_state
-from veilgrid.deploy.log.follower import is_extension
-from veilgrid.deploy.log.records import RULES_VERSION
+from veilgrid.community.log.folder import read_state
+from veilgrid.community.log.follower import is_extension
+from veilgrid.community.log.records import RULES_VERSION
 
 NEXT_MONDAY, PERIOD = date(2026, 11, 2), "2026-10-26_2026-11-01"
 

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from tests.support.sealed_days import cast_for, small
+from veilgrid.admin.attestation import PolicyVerifier, make_quote_function
+from veilgrid.admin.attested_roles import create_software_attestation
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.deploy.attestation import PolicyVerifier, make_quote_function
-from veilgrid.deploy.attested_roles import create_software_attestation
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.ledger.day.messages import Challenge, EvidenceResponse
 from veilgrid.machine import (

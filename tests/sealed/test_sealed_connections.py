@@ -5,10 +5,10 @@ from dataclasses import replace
 import numpy as np
 
 from tests.support.sealed_days import run_cast, run_day, small
+from veilgrid.community.daily.messages import OperatorInputs
+from veilgrid.community.daily.public_parameters import build_public_parameters
 from veilgrid.coordination.public.public_day import PublicDay, standalone_plans
 from veilgrid.coordination.public.serialise import pack_public, unpack_public
-from veilgrid.deploy.daily.messages import OperatorInputs
-from veilgrid.deploy.daily.public_parameters import build_public_parameters
 from veilgrid.grid.devices import FlexibleLoad
 from veilgrid.grid.lindistflow import Limits, LimitTightening, describe_row
 from veilgrid.sealed.iteration.connection_check import BEYOND_CONNECTION

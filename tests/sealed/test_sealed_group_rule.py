@@ -7,11 +7,11 @@ import pytest
 
 from tests.support.log_world import entry, settings_of, street
 from tests.support.sealed_days import run_cast, run_day, small
+from veilgrid.community.gate_closure import PlanningRun
 from veilgrid.coordination.public.public_day import PublicDay, standalone_plans
-from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.node.sealed_roles import plan_group_rule
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.mpc.messages import Submission
+from veilgrid.node.sealed_roles import plan_group_rule
 from veilgrid.sealed.iteration.inputs import BID_LABEL, bus_of
 from veilgrid.sealed.messages import TaskOutput
 from veilgrid.sealed.scheme import build_machines

@@ -10,11 +10,11 @@ import pytest
 
 from tests.support.community import veilgrid
 from tests.support.simulated_homes import record_street
-from veilgrid.deploy.log import wal
-from veilgrid.deploy.service import meters
-from veilgrid.deploy.service.billing import periods
+from veilgrid.community.billing import periods
+from veilgrid.community.log import wal
 from veilgrid.errors import InputError
 from veilgrid.forecast.rolling import slice_scenario
+from veilgrid.home import meters
 from veilgrid.scenario.folders import save_scenario
 from veilgrid.study.community import simulation
 from veilgrid.study.community.invariants import Invariants

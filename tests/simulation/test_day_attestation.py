@@ -9,9 +9,9 @@ import msgspec
 import pytest
 
 from tests.support.small_day import small_day
+from veilgrid.admin.attestation import PolicyVerifier, make_quote_function
 from veilgrid.attest.policy import Policy, Program, Revoked
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.deploy.attestation import PolicyVerifier, make_quote_function
 from veilgrid.errors import ConfigError
 from veilgrid.ledger.day.attestation import EvidenceVerifier, QuoteFunction
 from veilgrid.ledger.day.operations import Admit, decode_operation

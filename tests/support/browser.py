@@ -19,7 +19,7 @@ from selenium.webdriver.support.ui import WebDriverWait
 
 from tests.support.changing_community import ChangingCommunity, create_hosts
 from tests.support.connected_home import ZONE, plan
-from veilgrid.deploy.members.host import Host
+from veilgrid.admin.members.host import Host
 
 BROWSER, DRIVER = shutil.which("chromium"), shutil.which("chromedriver")
 SCREENS = ((1280, 800), (390, 844))

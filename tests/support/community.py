@@ -9,21 +9,21 @@ import click
 from click.testing import CliRunner
 
 from tests.support.community_log import LocalLog
+from veilgrid.admin.next_day import set_toml_keys
 from veilgrid.cli import cli
-from veilgrid.deploy.daily.gate import Gate
-from veilgrid.deploy.daily.messages import DailyInputs
-from veilgrid.deploy.daily.ports import PlanRequest
-from veilgrid.deploy.daily.prices import day_terms
-from veilgrid.deploy.daily.schedule import Alarm, RunWindow
-from veilgrid.deploy.daily.sources import charter_inputs, read_inputs_file
-from veilgrid.deploy.daily.store import settings_for_run
-from veilgrid.deploy.day_files import snapshot_at_gate_closure
-from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.next_day import set_toml_keys
-from veilgrid.deploy.node.health import StatusRegistry
-from veilgrid.deploy.node.main import Planner, RunOptions
-from veilgrid.deploy.node.sealed_inputs import SealedInputs, read_sealed_inputs
-from veilgrid.deploy.settings import Settings, read_settings
+from veilgrid.community.daily.gate import Gate
+from veilgrid.community.daily.messages import DailyInputs
+from veilgrid.community.daily.ports import PlanRequest
+from veilgrid.community.daily.prices import day_terms
+from veilgrid.community.daily.schedule import Alarm, RunWindow
+from veilgrid.community.daily.sources import charter_inputs, read_inputs_file
+from veilgrid.community.daily.store import settings_for_run
+from veilgrid.community.gate_closure import PlanningRun
+from veilgrid.community.settings import Settings, read_settings
+from veilgrid.home.day_files import snapshot_at_gate_closure
+from veilgrid.node.health import StatusRegistry
+from veilgrid.node.main import Planner, RunOptions
+from veilgrid.node.sealed_inputs import SealedInputs, read_sealed_inputs
 
 PARTIES = ("party-1", "party-2", "party-3")
 OPTIONS = RunOptions(wait_s=60, linger_s=0, keeps_serving=False, out=None)

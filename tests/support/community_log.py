@@ -2,9 +2,9 @@
 
 from collections.abc import Callable
 
-from veilgrid.deploy.deployment_file import DeploymentFile
-from veilgrid.deploy.log.application import apply
-from veilgrid.deploy.log.records import (
+from veilgrid.community.deployment_file import DeploymentFile
+from veilgrid.community.log.application import apply
+from veilgrid.community.log.records import (
     RULES_VERSION,
     Charter,
     Entry,
@@ -17,7 +17,7 @@ from veilgrid.deploy.log.records import (
     digest,
     is_run_by_operator,
 )
-from veilgrid.deploy.log.view import LogState
+from veilgrid.community.log.view import LogState
 
 
 class LocalLog:

@@ -7,16 +7,16 @@ from pathlib import Path
 import numpy as np
 
 from tests.support.community import veilgrid
-from veilgrid.deploy.connectors.connector import Connector
-from veilgrid.deploy.daily.calendar import horizon_on
-from veilgrid.deploy.daily.messages import OperatorInputs
-from veilgrid.deploy.day_files import snapshot_at_gate_closure, store_plan
-from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.member_data import open_member_data
-from veilgrid.deploy.node.role import site_plan_json
-from veilgrid.deploy.service.controller import Controller
-from veilgrid.deploy.service.status import ServiceStatus
-from veilgrid.deploy.settings import Settings, read_settings
+from veilgrid.community.daily.calendar import horizon_on
+from veilgrid.community.daily.messages import OperatorInputs
+from veilgrid.community.gate_closure import PlanningRun
+from veilgrid.community.settings import Settings, read_settings
+from veilgrid.community.status import ServiceStatus
+from veilgrid.home.connectors.connector import Connector
+from veilgrid.home.controller import Controller
+from veilgrid.home.day_files import snapshot_at_gate_closure, store_plan
+from veilgrid.home.member_data import open_member_data
+from veilgrid.node.role import site_plan_json
 from veilgrid.scenario.folders import open_scenario
 
 ZONE = "Europe/Berlin"

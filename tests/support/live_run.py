@@ -28,13 +28,13 @@ from tests.e2e.test_device_link import mosquitto
 from tests.support.community import veilgrid
 from tests.support.free_ports import free_ports
 from tests.support.simulated_homes import command_of, topic_and_payload
+from veilgrid.admin.next_day import set_toml_keys
 from veilgrid.backtesting.hardware import HARDWARE
 from veilgrid.backtesting.household import Household
-from veilgrid.deploy.mqtt import Broker
-from veilgrid.deploy.next_day import set_toml_keys
-from veilgrid.deploy.node.health import query_health
-from veilgrid.deploy.settings import node_files, read_settings
+from veilgrid.community.mqtt import Broker
+from veilgrid.community.settings import node_files, read_settings
 from veilgrid.forecast.rolling import slice_scenario
+from veilgrid.node.health import query_health
 from veilgrid.scenario.folders import open_scenario, save_scenario
 
 HOMES = [f"home-{number}" for number in range(1, 7)]

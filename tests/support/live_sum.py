@@ -11,12 +11,12 @@ import time
 from collections import Counter
 
 from tests.support.sum_services import INTERVALS, SumServices, offer_mw, signer_of
+from veilgrid.community.sums.messages import AttemptMessage, Slot, SlotInput, SlotResult
+from veilgrid.community.sums.schedule import Schedule
 from veilgrid.control.secure_sums import encode_input
-from veilgrid.deploy.node.sealed_roles import derive_encryption_key
-from veilgrid.deploy.service.sums.messages import AttemptMessage, Slot, SlotInput, SlotResult
-from veilgrid.deploy.service.sums.schedule import Schedule
 from veilgrid.machine import Received, Send
 from veilgrid.mpc import submit
+from veilgrid.node.sealed_roles import derive_encryption_key
 from veilgrid.secret import SeededRandomness
 
 SLOTS = 4

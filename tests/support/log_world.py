@@ -9,10 +9,12 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from tests.support.sum_services import signer_of
-from veilgrid.deploy.log.host import LogHost
-from veilgrid.deploy.log.messages import LogMessage
-from veilgrid.deploy.log.outbox import answer, post
-from veilgrid.deploy.log.records import (
+from veilgrid.community.community import common_services, open_context
+from veilgrid.community.directory import Directory
+from veilgrid.community.log.host import LogHost
+from veilgrid.community.log.messages import LogMessage
+from veilgrid.community.log.outbox import answer, post
+from veilgrid.community.log.records import (
     RULES_VERSION,
     ChangeCharter,
     Charter,
@@ -21,12 +23,10 @@ from veilgrid.deploy.log.records import (
     Propose,
     digest,
 )
-from veilgrid.deploy.service.community import common_services, open_context
-from veilgrid.deploy.service.directory import Directory
-from veilgrid.deploy.service.process import WAKE, Context, ProcessMachine
-from veilgrid.deploy.service.status import ServiceStatus
-from veilgrid.deploy.settings import DeploymentFile, NodeFile, ProcessEntry, Settings
-from veilgrid.deploy.state import MemoryDisk
+from veilgrid.community.process import WAKE, Context, ProcessMachine
+from veilgrid.community.settings import DeploymentFile, NodeFile, ProcessEntry, Settings
+from veilgrid.community.state import MemoryDisk
+from veilgrid.community.status import ServiceStatus
 from veilgrid.machine import Send, TimerFired
 from veilgrid.runtime.simulator import World
 from veilgrid.secret import SeededRandomness

@@ -21,8 +21,8 @@ from typing import Any
 from tests.support.sum_services import signer_of
 from veilgrid.bench.dispatch import replicate_feeder
 from veilgrid.coordination.public.public_day import SETTINGS, PublicDay
-from veilgrid.deploy.local.sealed import Participants, sealed_specs
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.lab.sealed import Participants, sealed_specs
 from veilgrid.machine import Machine, NodeId
 from veilgrid.mpc.session.workload import warm_up
 from veilgrid.pki import Credentials

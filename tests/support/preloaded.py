@@ -12,9 +12,9 @@ for name in (
     "prometheus_client",
     "veilgrid.cli.deploy.node",
     "veilgrid.cli.run",
-    "veilgrid.deploy.local.resume",
-    "veilgrid.deploy.node.daily",
-    "veilgrid.deploy.preflight",
+    "veilgrid.lab.resume",
+    "veilgrid.node.daily",
+    "veilgrid.admin.preflight",
 ):
     importlib.import_module(name)
 load_cached_kernels()

@@ -21,7 +21,7 @@ from pathlib import Path
 import httpx
 import numpy as np
 
-from veilgrid.deploy.devices.site_signals import SiteInterval, SiteSignals, signal_payloads
+from veilgrid.home.devices.site_signals import SiteInterval, SiteSignals, signal_payloads
 
 VERSION, PORT = "0.18.7", 5000
 STEP = timedelta(minutes=15)

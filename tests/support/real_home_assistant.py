@@ -27,10 +27,10 @@ from zoneinfo import ZoneInfo
 from tests.support.browser import Householder, User, chromium
 from tests.support.community import veilgrid
 from tests.support.connected_home import ZONE
-from veilgrid.deploy.connectors.connection import Connection
-from veilgrid.deploy.connectors.home_assistant.client import Client
-from veilgrid.deploy.http_client import fetch, tls_context
+from veilgrid.community.http_client import fetch, tls_context
 from veilgrid.errors import TransportError
+from veilgrid.home.connectors.connection import Connection
+from veilgrid.home.connectors.home_assistant.client import Client
 
 VERSION, URL = "2026.11.0", "http://127.0.0.1:8123"
 MODULE = [sys.executable, "-m", "tests.support.real_home_assistant"]

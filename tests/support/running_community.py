@@ -16,16 +16,16 @@ import pandas as pd
 from tests.support.community import veilgrid
 from veilgrid.billing.archive import encode_json
 from veilgrid.billing.run import bill
-from veilgrid.deploy.daily.calendar import horizon_on
-from veilgrid.deploy.daily.messages import OperatorInputs
-from veilgrid.deploy.daily.store import save_record
-from veilgrid.deploy.day_files import snapshot_at_gate_closure, store_plan
-from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
-from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.node.role import site_plan_json
-from veilgrid.deploy.service.billing.bill_status import RunStatus, status_path
-from veilgrid.deploy.service.setpoint_file import SetpointFile
-from veilgrid.deploy.settings import Settings, read_settings
+from veilgrid.community.billing.bill_status import RunStatus, status_path
+from veilgrid.community.daily.calendar import horizon_on
+from veilgrid.community.daily.messages import OperatorInputs
+from veilgrid.community.daily.store import save_record
+from veilgrid.community.gate_closure import PlanningRun
+from veilgrid.community.settings import Settings, read_settings
+from veilgrid.home.day_files import snapshot_at_gate_closure, store_plan
+from veilgrid.home.devices.mqtt_topics import LiveSetpoint
+from veilgrid.home.setpoint_file import SetpointFile
+from veilgrid.node.role import site_plan_json
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.report.statements import save_bill
 from veilgrid.scenario.folders import open_scenario

@@ -44,17 +44,17 @@ from tests.support.simulated_homes import (
     topic_and_payload,
 )
 from veilgrid import bill
+from veilgrid.admin.next_day import set_toml_keys
 from veilgrid.billing.archive import load_period
-from veilgrid.deploy.log.folder import open_wal, read_state
-from veilgrid.deploy.log.follower import Follower
-from veilgrid.deploy.log.records import Topic
-from veilgrid.deploy.log.view import LogState, TopicState
-from veilgrid.deploy.mqtt import Broker
-from veilgrid.deploy.next_day import set_toml_keys
-from veilgrid.deploy.node.health import query_health
-from veilgrid.deploy.service.billing.slots import OFFLINE_WAIT_S
-from veilgrid.deploy.settings import read_settings
+from veilgrid.community.billing.slots import OFFLINE_WAIT_S
+from veilgrid.community.log.folder import open_wal, read_state
+from veilgrid.community.log.follower import Follower
+from veilgrid.community.log.records import Topic
+from veilgrid.community.log.view import LogState, TopicState
+from veilgrid.community.mqtt import Broker
+from veilgrid.community.settings import read_settings
 from veilgrid.forecast.rolling import slice_scenario
+from veilgrid.node.health import query_health
 from veilgrid.runtime.supervisor.fork_server import child_environment
 from veilgrid.scenario.folders import save_scenario
 

@@ -88,11 +88,11 @@ class ShiftedClock:
 
 def main() -> None:
     with ShiftedClock(Path(os.environ["CLOCK_SHIFT_FILE"])).installed():
+        from veilgrid.admin import maintenance
         from veilgrid.cli import main as run
-        from veilgrid.deploy import maintenance
-        from veilgrid.deploy.devices import agent, live_site, mqtt_link
-        from veilgrid.deploy.node import main as node
-        from veilgrid.deploy.service.sums.schedule import Schedule
+        from veilgrid.community.sums.schedule import Schedule
+        from veilgrid.home.devices import agent, live_site, mqtt_link
+        from veilgrid.node import main as node
 
         # Two long waits on the monotonic clock: for maintenance, and for a party that is gone.
         maintenance._WAKE_S, options = 5.0, node.ServeOptions

@@ -22,10 +22,8 @@ import pandas as pd
 from veilgrid import backtest
 from veilgrid.backtesting.hardware import HARDWARE
 from veilgrid.backtesting.planning import GATE_CLOSURE_HOURS
-from veilgrid.deploy.service.billing.periods import period_of
-from veilgrid.deploy.service.forecasts import LOAD, REACTIVE, error_key
-from veilgrid.deploy.service.planned_day import FORECAST_ERRORS_FILE
-from veilgrid.deploy.state import DATA_SNAPSHOTS
+from veilgrid.community.billing.periods import period_of
+from veilgrid.community.state import DATA_SNAPSHOTS
 from veilgrid.forecast.history import open_history
 from veilgrid.forecast.scenario_forecast import (
     ScenarioForecast,
@@ -33,6 +31,8 @@ from veilgrid.forecast.scenario_forecast import (
     measured_series,
     with_series,
 )
+from veilgrid.home.forecasts import LOAD, REACTIVE, error_key
+from veilgrid.home.planned_day import FORECAST_ERRORS_FILE
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.study.community.community import Community, Setup
 from veilgrid.study.community.recording import Recording

@@ -14,22 +14,22 @@ from types import SimpleNamespace
 import msgspec
 import numpy as np
 
+from veilgrid.community.daily.messages import DailyInputs, OperatorInputs
+from veilgrid.community.daily.store import save_record
+from veilgrid.community.directory import Directory
+from veilgrid.community.log.view import LogState
+from veilgrid.community.messages import Message
+from veilgrid.community.operator import operator_machine
+from veilgrid.community.party import party_machine
+from veilgrid.community.process import Context
+from veilgrid.community.settings import DeploymentFile, NodeFile, ProcessEntry, Settings
+from veilgrid.community.site import site_machine
+from veilgrid.community.state import MemoryDisk
+from veilgrid.community.status import ServiceStatus
 from veilgrid.control.clearing import CURVE_LENGTH
 from veilgrid.control.policy import DAY_AHEAD_ROWS
-from veilgrid.deploy.daily.messages import DailyInputs, OperatorInputs
-from veilgrid.deploy.daily.store import save_record
-from veilgrid.deploy.log.view import LogState
-from veilgrid.deploy.service.controller import Summand
-from veilgrid.deploy.service.directory import Directory
-from veilgrid.deploy.service.messages import Message
-from veilgrid.deploy.service.operator import operator_machine
-from veilgrid.deploy.service.party import party_machine
-from veilgrid.deploy.service.process import Context
-from veilgrid.deploy.service.site import site_machine
-from veilgrid.deploy.service.status import ServiceStatus
-from veilgrid.deploy.settings import DeploymentFile, NodeFile, ProcessEntry, Settings
-from veilgrid.deploy.state import MemoryDisk
 from veilgrid.grid.horizon import Horizon
+from veilgrid.home.controller import Summand
 from veilgrid.machine import START, Received, Send, SetTimer, TimerFired
 from veilgrid.runtime.codec import Codec
 from veilgrid.secret import Secret, SeededRandomness

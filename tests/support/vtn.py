@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from urllib.parse import urlsplit
 
-from veilgrid.deploy.node.health import PlainHandler, ThreadServer
+from veilgrid.node.health import PlainHandler, ThreadServer
 
 
 class Vtn:

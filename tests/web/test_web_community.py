@@ -16,12 +16,12 @@ from tests.support.running_community import NOW_S, OFFLINE, TODAY, RunningCommun
 from tests.support.web_client import TOKEN, application, get, raw_get
 from veilgrid.billing.archive import load_period
 from veilgrid.billing.run import bill
-from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
-from veilgrid.deploy.devices.readings import Sample
-from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.node.health import StatusRegistry, StatusServer
-from veilgrid.deploy.service.meters import MeterHistory
-from veilgrid.deploy.service.setpoint_file import SetpointFile, SiteReport, setpoints_path
+from veilgrid.community.gate_closure import PlanningRun
+from veilgrid.home.devices.mqtt_topics import LiveSetpoint
+from veilgrid.home.devices.readings import Sample
+from veilgrid.home.meters import MeterHistory
+from veilgrid.home.setpoint_file import SetpointFile, SiteReport, setpoints_path
+from veilgrid.node.health import StatusRegistry, StatusServer
 from veilgrid.report.statements import accounts_html, statement_html
 from veilgrid.secret import Secret
 from veilgrid.web.day_chart import step_paths

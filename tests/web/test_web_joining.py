@@ -11,19 +11,19 @@ from tests.support.changing_community import ChangingCommunity, create_hosts
 from tests.support.connector_mocks import TOKEN as ACCESS_TOKEN
 from tests.support.connector_mocks import Clock, HomeAssistantMock
 from tests.support.web_client import TOKEN, Browser, application
+from veilgrid.admin.members import join
+from veilgrid.admin.members.admission import Admission, install_admission, make_admission
+from veilgrid.admin.members.descriptions import community_id
+from veilgrid.admin.members.host import Host
+from veilgrid.admin.members.invitations import decode_invitation, encode_invitation
+from veilgrid.admin.members.port import Response
+from veilgrid.community.flexibility.status import FirmStatement, OperatorView
+from veilgrid.community.founding import founding_record
+from veilgrid.community.log.folder import export, log_id
+from veilgrid.community.state import FLEXIBILITY
 from veilgrid.control.flexibility.terms import DURATIONS_S
-from veilgrid.deploy.connectors.connection import load_connection
-from veilgrid.deploy.log.folder import export, log_id
-from veilgrid.deploy.members import join
-from veilgrid.deploy.members.admission import Admission, install_admission, make_admission
-from veilgrid.deploy.members.descriptions import community_id
-from veilgrid.deploy.members.host import Host
-from veilgrid.deploy.members.invitations import decode_invitation, encode_invitation
-from veilgrid.deploy.members.port import Response
-from veilgrid.deploy.service.flexibility.status import FirmStatement, OperatorView
-from veilgrid.deploy.service.founding import founding_record
-from veilgrid.deploy.state import FLEXIBILITY
 from veilgrid.errors import SetupError
+from veilgrid.home.connectors.connection import load_connection
 from veilgrid.secret import Secret
 from veilgrid.web.app import create_home_app
 from veilgrid.web.middleware import Token

@@ -11,9 +11,9 @@ import pytest
 
 from tests.support.web_client import application, get
 from veilgrid.cli import cli
-from veilgrid.deploy.node.health import STATES, StatusRegistry, StatusServer
-from veilgrid.deploy.settings import read_settings
+from veilgrid.community.settings import read_settings
 from veilgrid.errors import InputError
+from veilgrid.node.health import STATES, StatusRegistry, StatusServer
 from veilgrid.source.messages import RESULT_DOMAIN
 from veilgrid.web.processes import ProcessMonitor
 

@@ -14,15 +14,15 @@ from tests.support.connector_mocks import Clock
 from tests.support.web_client import TOKEN, Browser
 from veilgrid.backtesting.hardware import HARDWARE
 from veilgrid.backtesting.household import Household
+from veilgrid.community.state import WISHES
 from veilgrid.control.clearing import BUY_POSITION, SELL_POSITION
 from veilgrid.control.site.messages import GRID, Command
-from veilgrid.deploy.devices.readings import Sample
-from veilgrid.deploy.devices.wishes import load_wishes
-from veilgrid.deploy.members.add_device import add_device
-from veilgrid.deploy.service.controller import Controller
-from veilgrid.deploy.service.setpoint_file import SetpointFile
-from veilgrid.deploy.state import WISHES
 from veilgrid.forecast.rolling import take_intervals
+from veilgrid.home.add_device import add_device
+from veilgrid.home.controller import Controller
+from veilgrid.home.devices.readings import Sample
+from veilgrid.home.devices.wishes import load_wishes
+from veilgrid.home.setpoint_file import SetpointFile
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.secret import Secret
 from veilgrid.web.app import create_home_app

@@ -12,8 +12,8 @@ from typing import Any, Final
 
 import msgspec
 
-from veilgrid.deploy.cometbft.engine import LocalNet, Rpc
 from veilgrid.errors import RunAborted
+from veilgrid.lab.cometbft.engine import LocalNet, Rpc
 from veilgrid.ledger.pbft.messages import (
     Configuration,
     Member,

@@ -12,10 +12,10 @@ from typing import Any
 
 from veilgrid.bench.dispatch import Row
 from veilgrid.bench.network_namespaces import create_delayed_network
-from veilgrid.deploy.local.sealed import SealedRun, run_sealed
 from veilgrid.errors import Finding, InputError, RunAborted, invariant
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.lab.sealed import SealedRun, run_sealed
 from veilgrid.machine import NodeId
 from veilgrid.sealed.keys import AGENT_NODE, SITES
 

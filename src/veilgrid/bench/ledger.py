@@ -10,8 +10,8 @@ from itertools import pairwise
 from typing import Any, Final
 
 from veilgrid.bench.cometbft import cometbft_rows
-from veilgrid.deploy.cometbft.engine import INSTALL_ADVICE, find_engine
 from veilgrid.errors import RunAborted
+from veilgrid.lab.cometbft.engine import INSTALL_ADVICE, find_engine
 from veilgrid.ledger.workload import VALIDATOR, Load
 from veilgrid.machine import NodeId
 from veilgrid.runtime.supervisor.deployment import Deployment

@@ -10,9 +10,9 @@ from typing import Any
 
 from veilgrid.bench.dispatch import Row, measure_in_subprocess, replicate_feeder
 from veilgrid.bench.latency import check_model, check_permissions, predict_seconds
-from veilgrid.deploy.local.sealed import run_sealed
 from veilgrid.errors import SetupError
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.lab.sealed import run_sealed
 from veilgrid.scenario.folders import open_scenario
 
 ROUND_TRIPS_MS = {"lan": 0.5, "wan": 20.0}

@@ -19,7 +19,7 @@ def earlier_scheme(targets: Iterable[Path]) -> str | None:
 
     ``--resume`` continues under that scheme, even if the default has changed since.
     """
-    from veilgrid.deploy.local.resume import journal_folder
+    from veilgrid.lab.resume import journal_folder
 
     schemes = []
     for target in targets:

@@ -18,8 +18,8 @@ from typing import Any
 import msgspec
 
 from veilgrid.coordination.outcome import Progress
-from veilgrid.deploy.local.sealed import ProcessSolver
 from veilgrid.errors import InputError, VeilgridError
+from veilgrid.lab.sealed import ProcessSolver
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.plan.schemes import get_scheme
 from veilgrid.report.results import write_run

@@ -12,11 +12,11 @@ import click
 
 from veilgrid.cli.deploy.node import node
 from veilgrid.cli.serve import listen, read_or_create_token, run_server, url_of
-from veilgrid.deploy.connectors.connection import parse_url
-from veilgrid.deploy.node.supervise import is_deployment, results_folder
-from veilgrid.deploy.settings import local_node_files, read_settings
+from veilgrid.community.settings import local_node_files, read_settings
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.files import PRIVATE_FOLDER, make_folder
+from veilgrid.home.connectors.connection import parse_url
+from veilgrid.node.supervise import is_deployment, results_folder
 from veilgrid.secret import Secret
 from veilgrid.web.app import LOOPBACK, create_home_app
 from veilgrid.web.events import EventFeed

@@ -157,7 +157,7 @@ def run(
     _check_sequential(jobs, cluster)
     days = _open_scenarios(names, is_best_effort=is_best_effort)
     if reported is not None:
-        from veilgrid.deploy.telemetry import report_files, with_reports
+        from veilgrid.home.telemetry import report_files, with_reports
 
         days[0] = with_reports(days[0], report_files(reported))
     targets = _result_folders(out, days)
@@ -248,8 +248,8 @@ def _plan_and_write(
         if is_sealed and options.is_alone_in_network:
             notify("the stand-alone baseline within the network's limits is computed from all data")
         if is_sealed:
-            from veilgrid.deploy.local.resume import open_journals, remove_journals, resume_hint
-            from veilgrid.deploy.local.sealed import ProcessSolver
+            from veilgrid.lab.resume import open_journals, remove_journals, resume_hint
+            from veilgrid.lab.sealed import ProcessSolver
         if is_sealed and target is not None:
             journals = open_journals(
                 target,
@@ -294,7 +294,7 @@ def _reuse_finished_run(
     if record is not None and record.summary.get("status") in rerun_statuses:
         return None
     if record is not None:
-        from veilgrid.deploy.local.resume import remove_journals
+        from veilgrid.lab.resume import remove_journals
 
         remove_journals(target)
         click.echo(f"{scenario.name} was finished before and is kept: {target}", err=True)
@@ -316,7 +316,7 @@ def _check_resumable(targets: list[Path], scheme: str, *, is_resumed: bool) -> N
         problem = "needs the results folder of the interrupted run"
         raise InputError([Finding("--resume", problem, "name its folder with --out")])
     for target in targets if SCHEMES[scheme].uses_mpc else []:
-        from veilgrid.deploy.local.resume import check_journal_folder
+        from veilgrid.lab.resume import check_journal_folder
 
         check_journal_folder(target)
 

@@ -208,7 +208,7 @@ def _report_attestations(attestations: list[dict[str, Any]], *, as_json: bool) -
 def _check_member_folder(folder: Path, *, as_json: bool) -> int:
     """Print what the coming plans will read from a member's files."""
     from veilgrid.cli.warnings import print_warnings
-    from veilgrid.deploy.members.check_data import check_member_data
+    from veilgrid.home.check_data import check_member_data
 
     sites, warnings = check_member_data(folder, time.time())
     print_warnings(warnings)

@@ -18,14 +18,14 @@ from typing import IO, Any, Final, Self
 
 import msgspec
 
+from veilgrid.admin.folder_files import entry_text, node_text
 from veilgrid.committee.definition import COORDINATOR, MultiQueryFile, SingleQueryFile
 from veilgrid.committee.server.invitations import INVITATION_SUFFIX, INVITATIONS_FOLDER
 from veilgrid.committee.server.node import RESULTS_FOLDER
 from veilgrid.committee.server.results_log import decode_result_line
 from veilgrid.committee.server.scaffold import CommitteePlan, create_committee
 from veilgrid.committee.server.verify_results import check_lines
-from veilgrid.deploy.folder_files import entry_text, node_text
-from veilgrid.deploy.settings import (
+from veilgrid.community.settings import (
     DEPLOYMENT_FILE,
     FORMAT,
     NodeFile,

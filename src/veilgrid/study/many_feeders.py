@@ -15,8 +15,8 @@ from typing import Any, Final
 import numpy as np
 import pandas as pd
 
-from veilgrid.deploy.telemetry import with_reports
 from veilgrid.errors import Finding, InputError
+from veilgrid.home.telemetry import with_reports
 from veilgrid.plan.carry_over import EndOfDayState
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.run_options import RunOptions

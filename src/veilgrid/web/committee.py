@@ -16,8 +16,8 @@ from veilgrid.committee.server.results_log import (
     withholding_reason,
 )
 from veilgrid.committee.server.verify_results import check_lines
-from veilgrid.deploy.node.health import RESULTS_MAX
-from veilgrid.deploy.settings import DEPLOYMENT_FILE, read_deployment
+from veilgrid.community.settings import DEPLOYMENT_FILE, read_deployment
+from veilgrid.node.health import RESULTS_MAX
 from veilgrid.report.plots.style import axis, layout
 from veilgrid.web.model import Card, ChartView, CommitteeView
 

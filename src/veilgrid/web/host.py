@@ -17,14 +17,14 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from veilgrid.billing.archive import ClosedBill, load_revisions
-from veilgrid.deploy.daily.calendar import horizon_on
-from veilgrid.deploy.daily.stored_plan import StoredSite
-from veilgrid.deploy.gate_closure import current_run, next_run
-from veilgrid.deploy.log.folder import log_id, read_state
-from veilgrid.deploy.log.view import LogState
-from veilgrid.deploy.service.billing.bills import BILLS_FOLDER, SITE_ARCHIVES_FOLDER
-from veilgrid.deploy.settings import Settings
-from veilgrid.deploy.state import LOG_BASE
+from veilgrid.community.billing.bills import BILLS_FOLDER, SITE_ARCHIVES_FOLDER
+from veilgrid.community.daily.calendar import horizon_on
+from veilgrid.community.daily.stored_plan import StoredSite
+from veilgrid.community.gate_closure import current_run, next_run
+from veilgrid.community.log.folder import log_id, read_state
+from veilgrid.community.log.view import LogState
+from veilgrid.community.settings import Settings
+from veilgrid.community.state import LOG_BASE
 from veilgrid.errors import VeilgridError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.scenario import Scenario

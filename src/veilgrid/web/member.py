@@ -18,14 +18,14 @@ from msgspec.structs import replace
 from veilgrid.billing.archive import ClosedBill
 from veilgrid.billing.statements import Statement
 from veilgrid.billing.terms import BillingTerms
-from veilgrid.deploy.daily.stored_plan import StoredDevice, StoredSite
-from veilgrid.deploy.day_files import plan_files, reports_folder
-from veilgrid.deploy.member_data import open_member_data
-from veilgrid.deploy.service.meters import MeterHistory
-from veilgrid.deploy.service.setpoint_file import Setpoints, SiteReport, setpoints_path
-from veilgrid.deploy.settings import Settings
-from veilgrid.deploy.telemetry import DeviceState, read_reports
+from veilgrid.community.daily.stored_plan import StoredDevice, StoredSite
+from veilgrid.community.settings import Settings
 from veilgrid.grid.horizon import Horizon
+from veilgrid.home.day_files import plan_files, reports_folder
+from veilgrid.home.member_data import open_member_data
+from veilgrid.home.meters import MeterHistory
+from veilgrid.home.setpoint_file import Setpoints, SiteReport, setpoints_path
+from veilgrid.home.telemetry import DeviceState, read_reports
 from veilgrid.report.statements import period_text
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario

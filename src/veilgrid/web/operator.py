@@ -14,11 +14,11 @@ import msgspec
 
 from veilgrid.billing.archive import ClosedBill
 from veilgrid.billing.totals import MICRO
-from veilgrid.deploy.daily.messages import OperatorInputs
-from veilgrid.deploy.daily.store import load_record
-from veilgrid.deploy.service.billing.bill_status import RunState, RunStatus, status_path
-from veilgrid.deploy.service.billing.periods import period_of
-from veilgrid.deploy.settings import Settings
+from veilgrid.community.billing.bill_status import RunState, RunStatus, status_path
+from veilgrid.community.billing.periods import period_of
+from veilgrid.community.daily.messages import OperatorInputs
+from veilgrid.community.daily.store import load_record
+from veilgrid.community.settings import Settings
 from veilgrid.plan.schemes import uses_mpc
 from veilgrid.report.statements import days_text, period_text
 from veilgrid.scenario.folders import open_scenario

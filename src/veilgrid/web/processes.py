@@ -19,10 +19,9 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from veilgrid.deploy.enrolment import REQUEST_SUFFIX, REQUESTS_FOLDER, read_request
-from veilgrid.deploy.log.folder import settings_on
-from veilgrid.deploy.node.health import query_health, split_address
-from veilgrid.deploy.settings import (
+from veilgrid.admin.enrolment import REQUEST_SUFFIX, REQUESTS_FOLDER, read_request
+from veilgrid.community.log.folder import settings_on
+from veilgrid.community.settings import (
     COMMITTEE,
     DEPLOYMENT_FILE,
     ProcessEntry,
@@ -32,6 +31,7 @@ from veilgrid.deploy.settings import (
     read_settings,
 )
 from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.node.health import query_health, split_address
 from veilgrid.web.host import HostFiles
 from veilgrid.web.middleware import is_loopback
 from veilgrid.web.model import AwaitedPeer, Process, Processes

@@ -19,7 +19,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from veilgrid.deploy.members.invitations import MemberInvitation
+from veilgrid.admin.members.invitations import MemberInvitation
 from veilgrid.report import text as run_text
 from veilgrid.report.page import script_safe_json
 from veilgrid.report.plots.style import format_fixed

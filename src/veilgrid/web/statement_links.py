@@ -20,14 +20,14 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 from starlette.routing import Route
 
-from veilgrid.deploy.service.billing.bills import READINGS_SUFFIX
-from veilgrid.deploy.service.billing.links import (
+from veilgrid.community.billing.bills import READINGS_SUFFIX
+from veilgrid.community.billing.links import (
     LinkedStatement,
     archive_folder,
     find_link,
     linked_statements,
 )
-from veilgrid.deploy.settings import Settings
+from veilgrid.community.settings import Settings
 from veilgrid.errors import VeilgridError
 from veilgrid.invoicing.register import REGISTER_FOLDER, load_batches
 from veilgrid.report.page import read_asset

@@ -16,11 +16,11 @@ from veilgrid.billing.totals import MeterSeries, compute_totals
 from veilgrid.control.model import RENEWABLE_KINDS, build_site_model
 from veilgrid.control.standalone import operate_standalone
 from veilgrid.control.terms import site_terms
-from veilgrid.deploy.service.meters import DEVICE_TABLE, ENERGY_TABLE, GRID_TABLE, MeterHistory
 from veilgrid.forecast.rolling import extend_scenario
 from veilgrid.grid.devices import Battery
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
+from veilgrid.home.meters import DEVICE_TABLE, ENERGY_TABLE, GRID_TABLE, MeterHistory
 from veilgrid.scenario.scenario import Scenario
 
 _COVERAGE_MIN: Final = 0.9

@@ -14,8 +14,8 @@ from collections.abc import Sequence
 import msgspec
 
 from veilgrid.billing.terms import BillingTerms
+from veilgrid.community.settings import DeploymentFile
 from veilgrid.control.signal import NOISE_KW, PERIOD_S
-from veilgrid.deploy.settings import DeploymentFile
 from veilgrid.plan.schemes import uses_mpc
 
 

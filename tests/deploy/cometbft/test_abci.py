@@ -10,9 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.cometbft_ledger import GENESIS
-from veilgrid.deploy.cometbft import abci
-from veilgrid.deploy.cometbft.chain import AbciApplication
-from veilgrid.deploy.cometbft.server import serve
+from veilgrid.lab.cometbft import abci
+from veilgrid.lab.cometbft.chain import AbciApplication
+from veilgrid.lab.cometbft.server import serve
 from veilgrid.ledger.workload import CountingApplication
 
 CONVERSATION = json.loads(

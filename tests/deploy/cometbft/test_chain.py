@@ -8,8 +8,8 @@ from tests.support.cometbft_ledger import CLIENTS, GENESIS, NOTARY, SIGNERS, req
 from tests.support.ledger_runs import ledger_world
 from tests.support.ledger_world import GENESIS as POOL
 from tests.support.ledger_world import REPLICAS, Register, cheap_verify
-from veilgrid.deploy.cometbft import abci
-from veilgrid.deploy.cometbft.chain import (
+from veilgrid.lab.cometbft import abci
+from veilgrid.lab.cometbft.chain import (
     ACCEPT,
     MALFORMED,
     OK,

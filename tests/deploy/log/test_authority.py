@@ -22,8 +22,9 @@ from tests.support.log_world import (
     settings_of,
     street,
 )
-from veilgrid.deploy.log import application
-from veilgrid.deploy.log.records import (
+from veilgrid.community.directory import Directory
+from veilgrid.community.log import application
+from veilgrid.community.log.records import (
     TOPIC_RULES,
     Approve,
     ChangeCharter,
@@ -40,8 +41,7 @@ from veilgrid.deploy.log.records import (
     Topic,
     Withdraw,
 )
-from veilgrid.deploy.log.view import LogState, add_days
-from veilgrid.deploy.service.directory import Directory
+from veilgrid.community.log.view import LogState, add_days
 
 PAGE = Path(__file__).parents[3] / "docs" / "protocols" / "log.md"
 ORGANISATIONS = {

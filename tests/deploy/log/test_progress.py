@@ -13,10 +13,10 @@ from tests.deploy.log.test_replication import (
 )
 from tests.support.log_world import LogWorld, charter_change, entry
 from tests.support.sum_services import signer_of
-from veilgrid.deploy.log.execution import CHECKPOINT_INTERVAL
-from veilgrid.deploy.log.messages import Consensus
-from veilgrid.deploy.log.outbox import post
-from veilgrid.deploy.log.records import Submit, Topic
+from veilgrid.community.log.execution import CHECKPOINT_INTERVAL
+from veilgrid.community.log.messages import Consensus
+from veilgrid.community.log.outbox import post
+from veilgrid.community.log.records import Submit, Topic
 from veilgrid.ledger.pbft.messages import (
     EMPTY_BATCH,
     Checkpoint,

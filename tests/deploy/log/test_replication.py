@@ -18,13 +18,13 @@ from tests.support.log_world import (
     street,
 )
 from tests.support.sum_services import signer_of
-from veilgrid.deploy.log import folder
-from veilgrid.deploy.log.execution import CHECKPOINT_INTERVAL, encode_entry
-from veilgrid.deploy.log.follower import Follower, ForkError, extension_of
-from veilgrid.deploy.log.messages import Consensus, Extension, Fetch, Head
-from veilgrid.deploy.log.outbox import Answer, answer, post
-from veilgrid.deploy.log.pacing import Allowance
-from veilgrid.deploy.log.records import (
+from veilgrid.community.log import folder
+from veilgrid.community.log.execution import CHECKPOINT_INTERVAL, encode_entry
+from veilgrid.community.log.follower import Follower, ForkError, extension_of
+from veilgrid.community.log.messages import Consensus, Extension, Fetch, Head
+from veilgrid.community.log.outbox import Answer, answer, post
+from veilgrid.community.log.pacing import Allowance
+from veilgrid.community.log.records import (
     Entry,
     Leave,
     Move,
@@ -37,7 +37,7 @@ from veilgrid.deploy.log.records import (
     Withdraw,
     digest,
 )
-from veilgrid.deploy.state import StateError
+from veilgrid.community.state import StateError
 from veilgrid.errors import SetupError
 from veilgrid.ledger.pbft.messages import (
     EMPTY_BATCH,
@@ -307,7 +307,7 @@ def test_a_party_sends_no_answer_that_a_frame_cannot_carry(monkeypatch) -> None:
     """Its link would raise an error, and all of its services would start again."""
     log, fetch = LogWorld.founded().log("party-2"), Fetch(Head(0, 0))
     assert any(isinstance(effect.message, Extension) for effect in log.on_message("anna", fetch))
-    monkeypatch.setattr("veilgrid.deploy.log.host.FRAME_LENGTH_MAX", 2000)
+    monkeypatch.setattr("veilgrid.community.log.host.FRAME_LENGTH_MAX", 2000)
     assert not log.on_message("anna", fetch)
 
 

@@ -17,10 +17,11 @@ from tests.support.log_world import (
     settings_of,
     street,
 )
-from veilgrid.deploy import deployment_file, gate_closure
-from veilgrid.deploy.log import records
-from veilgrid.deploy.log.log_settings import LogSettings
-from veilgrid.deploy.log.records import (
+from veilgrid.community import deployment_file, gate_closure
+from veilgrid.community.directory import FORMER_MEMBER_DAYS, Directory
+from veilgrid.community.log import records
+from veilgrid.community.log.log_settings import LogSettings
+from veilgrid.community.log.records import (
     RULES_VERSION,
     ChangeCharter,
     Charter,
@@ -32,8 +33,7 @@ from veilgrid.deploy.log.records import (
     Withdraw,
     digest,
 )
-from veilgrid.deploy.service.directory import FORMER_MEMBER_DAYS, Directory
-from veilgrid.deploy.service.rules_upgrade import RulesUpgrade, check_supported, upgrade_of
+from veilgrid.community.rules_upgrade import RulesUpgrade, check_supported, upgrade_of
 from veilgrid.errors import InputError
 
 VERDICTS_OF_96545413 = "7b3190e338373c0dd28e5c07aeba76c2a83109dcfd2c5be230ec53c17b165476"

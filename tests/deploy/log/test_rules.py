@@ -18,15 +18,20 @@ from tests.support.log_world import (
     join,
     street,
 )
-from veilgrid.deploy.log.application import HOST_BYTES_MAX, MEMBER_BYTES_MAX, PROPOSAL_DAYS, apply
-from veilgrid.deploy.log.execution import (
+from veilgrid.community.log.application import (
+    HOST_BYTES_MAX,
+    MEMBER_BYTES_MAX,
+    PROPOSAL_DAYS,
+    apply,
+)
+from veilgrid.community.log.execution import (
     Execution,
     LogApplication,
     encode_entry,
     first_configuration,
 )
-from veilgrid.deploy.log.follower import is_extension
-from veilgrid.deploy.log.records import (
+from veilgrid.community.log.follower import is_extension
+from veilgrid.community.log.records import (
     Approve,
     Charter,
     Close,
@@ -47,7 +52,7 @@ from veilgrid.deploy.log.records import (
     digest,
     quorum,
 )
-from veilgrid.deploy.log.view import LogState, add_days
+from veilgrid.community.log.view import LogState, add_days
 from veilgrid.ledger.pbft.messages import Batch, Request
 from veilgrid.ledger.pbft.service import Context
 

@@ -12,10 +12,10 @@ from typing import Final
 import click
 import msgspec
 
-from veilgrid.deploy.devices.meter_inputs import HttpCredentials
-from veilgrid.deploy.http_client import fetch, tls_context
+from veilgrid.community.http_client import fetch, tls_context
 from veilgrid.errors import Finding, InputError, SetupError, TransportError
 from veilgrid.files import write_file
+from veilgrid.home.devices.meter_inputs import HttpCredentials
 from veilgrid.source.battery import BatteryState
 from veilgrid.source.battery_client import BatteryClient, CallFeed
 from veilgrid.source.sender import Result, Sender

@@ -15,6 +15,7 @@ from typing import Any
 
 import click
 
+from veilgrid.admin.enrolment import BUNDLES_FOLDER
 from veilgrid.analytics.aggregate.query import FUNCTIONS
 from veilgrid.analytics.market.auction import TRADE_REDUCTION, UNIFORM_PRICE
 from veilgrid.analytics.reputation.weights import TIERS
@@ -36,8 +37,7 @@ from veilgrid.committee.server.scaffold import (
     create_committee,
 )
 from veilgrid.committee.server.upstream import UPSTREAM_FOLDER
-from veilgrid.deploy.enrolment import BUNDLES_FOLDER
-from veilgrid.deploy.settings import ProcessEntry, read_deployment
+from veilgrid.community.settings import ProcessEntry, read_deployment
 from veilgrid.errors import Finding, InputError
 from veilgrid.pki import VALID_DAYS
 from veilgrid.report.file_names import file_names
@@ -539,7 +539,7 @@ def ask(
         summarise_result,
         withholding_reason,
     )
-    from veilgrid.deploy.settings import local_node_files, read_settings
+    from veilgrid.community.settings import local_node_files, read_settings
 
     if not 0 < wait_s <= 86_400:
         raise InputError([Finding("--wait", f"found {wait_s:g}, expected above 0 and up to 86400")])

@@ -32,7 +32,9 @@ from veilgrid.cli.analytics._send_market import (
     print_amounts,
     warn_of_price,
 )
-from veilgrid.deploy.devices.meter_inputs import (
+from veilgrid.community.mqtt import parse_broker
+from veilgrid.errors import Finding, InputError
+from veilgrid.home.devices.meter_inputs import (
     HttpCredentials,
     IntervalMeter,
     MeterValue,
@@ -41,8 +43,6 @@ from veilgrid.deploy.devices.meter_inputs import (
     sum_reader,
     url_reader,
 )
-from veilgrid.deploy.mqtt import parse_broker
-from veilgrid.errors import Finding, InputError
 from veilgrid.source.calls import POWER_PLANT
 from veilgrid.source.messages import RoundOffer
 from veilgrid.source.sender import Order, Result, Sender, leave_committee, read_invitation

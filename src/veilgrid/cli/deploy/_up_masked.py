@@ -11,9 +11,9 @@ from typing import cast
 
 from veilgrid.cli.deploy._up_local import local_run
 from veilgrid.coordination.neighbour.stopping import Coordination
-from veilgrid.deploy.local.masked import ProcessCounts, running_processes
-from veilgrid.deploy.local.neighbour import running_neighbours
 from veilgrid.errors import Finding, InputError
+from veilgrid.lab.masked import ProcessCounts, running_processes
+from veilgrid.lab.neighbour import running_neighbours
 from veilgrid.masked.messages import StepEnded
 from veilgrid.masked.neighbour.inputs import DayInputs
 from veilgrid.scenario.scenario import Scenario

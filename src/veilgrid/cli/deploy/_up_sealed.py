@@ -12,11 +12,11 @@ from typing import Any
 
 from veilgrid.cli.deploy._up_local import local_run, log
 from veilgrid.coordination.public.public_day import PublicDay
-from veilgrid.deploy.local.progress import IterationReport, ProgressEvent
-from veilgrid.deploy.local.sealed import Participants, running_processes
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.lab.progress import IterationReport, ProgressEvent
+from veilgrid.lab.sealed import Participants, running_processes
 from veilgrid.machine import NodeId
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.sealed.ledger.record import has_passed_power_flow

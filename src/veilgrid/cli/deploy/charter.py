@@ -13,12 +13,9 @@ from typing import Any
 import click
 import msgspec
 
-from veilgrid.deploy.daily.sources import OPERATOR_SOURCE
-from veilgrid.deploy.enrolment import approved_requests, read_request, write_bundles
-from veilgrid.deploy.log.folder import log_id
-from veilgrid.deploy.log.records import LOCAL_KEYS, Charter
-from veilgrid.deploy.members import charter as changes
-from veilgrid.deploy.members.descriptions import (
+from veilgrid.admin.enrolment import approved_requests, read_request, write_bundles
+from veilgrid.admin.members import charter as changes
+from veilgrid.admin.members.descriptions import (
     Description,
     community_id,
     describe_process,
@@ -28,11 +25,14 @@ from veilgrid.deploy.members.descriptions import (
     trust_notice,
     upcoming_changes,
 )
-from veilgrid.deploy.members.edited_rules import edited_change
-from veilgrid.deploy.members.edits import edit_warning, edited_items
-from veilgrid.deploy.members.host import Host, Outcome, community_host
-from veilgrid.deploy.members.network import FLAT_LINE
-from veilgrid.deploy.settings import INPUTS_FILE
+from veilgrid.admin.members.edited_rules import edited_change
+from veilgrid.admin.members.edits import edit_warning, edited_items
+from veilgrid.admin.members.host import Host, Outcome, community_host
+from veilgrid.admin.members.network import FLAT_LINE
+from veilgrid.community.daily.sources import OPERATOR_SOURCE
+from veilgrid.community.log.folder import log_id
+from veilgrid.community.log.records import LOCAL_KEYS, Charter
+from veilgrid.community.settings import INPUTS_FILE
 from veilgrid.errors import Finding, InputError
 
 _Decorator = Callable[[Callable[..., Any]], Any]

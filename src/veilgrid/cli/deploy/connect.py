@@ -12,18 +12,18 @@ from zoneinfo import ZoneInfo
 import click
 import msgspec
 
-from veilgrid.deploy.connectors import setup
-from veilgrid.deploy.connectors.connection import (
+from veilgrid.community.settings import Settings, local_node_files, read_settings
+from veilgrid.errors import Finding, InputError
+from veilgrid.home.connectors import setup
+from veilgrid.home.connectors.connection import (
     Connection,
     SetupResult,
     load_connection,
     load_report,
 )
-from veilgrid.deploy.connectors.home_assistant.picks import sensor_roles
-from veilgrid.deploy.connectors.member_devices import GRID_NAME, SetupRequest
-from veilgrid.deploy.devices.meter_inputs import read_secret_file
-from veilgrid.deploy.settings import Settings, local_node_files, read_settings
-from veilgrid.errors import Finding, InputError
+from veilgrid.home.connectors.home_assistant.picks import sensor_roles
+from veilgrid.home.connectors.member_devices import GRID_NAME, SetupRequest
+from veilgrid.home.devices.meter_inputs import read_secret_file
 
 _Decorator = Callable[[Callable[..., int]], Callable[..., int]]
 _RATING = click.FloatRange(0, 1e6, min_open=True)

@@ -17,17 +17,17 @@ from typing import NamedTuple
 import click
 
 from veilgrid.cli.interrupt import graceful_shutdown
-from veilgrid.deploy.day_files import reports_folder
-from veilgrid.deploy.devices.agent import DeviceAgent, ScheduleProvider, StoredPlans
-from veilgrid.deploy.devices.http import device_handler
-from veilgrid.deploy.devices.meter_inputs import read_secret_file
-from veilgrid.deploy.devices.mqtt_link import DeviceLink
-from veilgrid.deploy.devices.mqtt_topics import Schedule, schedules_from_table, topic_label
-from veilgrid.deploy.devices.site_signals import SiteSignals, site_signals
-from veilgrid.deploy.mqtt import DISCOVERY_PREFIX, TOPIC_PREFIX, parse_broker
-from veilgrid.deploy.node.health import ThreadServer
-from veilgrid.deploy.settings import read_settings
+from veilgrid.community.mqtt import DISCOVERY_PREFIX, TOPIC_PREFIX, parse_broker
+from veilgrid.community.settings import read_settings
 from veilgrid.errors import Finding, InputError
+from veilgrid.home.day_files import reports_folder
+from veilgrid.home.devices.agent import DeviceAgent, ScheduleProvider, StoredPlans
+from veilgrid.home.devices.http import device_handler
+from veilgrid.home.devices.meter_inputs import read_secret_file
+from veilgrid.home.devices.mqtt_link import DeviceLink
+from veilgrid.home.devices.mqtt_topics import Schedule, schedules_from_table, topic_label
+from veilgrid.home.devices.site_signals import SiteSignals, site_signals
+from veilgrid.node.health import ThreadServer
 from veilgrid.report.results import read_run
 
 REPORTS_FOLDER = "reports"

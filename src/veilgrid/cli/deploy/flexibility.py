@@ -10,13 +10,9 @@ from zoneinfo import ZoneInfo
 import click
 import msgspec
 
+from veilgrid.admin.members.host import Host
 from veilgrid.cli.deploy.charter import FOLDER, JSON, SEED
-from veilgrid.control.flexibility.terms import LEAD_S, QUARTER_S, Request, request_at
-from veilgrid.deploy.log import folder as log_folder
-from veilgrid.deploy.log import outbox
-from veilgrid.deploy.log.view import LogState
-from veilgrid.deploy.members.host import Host
-from veilgrid.deploy.service.flexibility.requests import (
+from veilgrid.community.flexibility.requests import (
     VOID,
     delivery_records,
     make_request,
@@ -24,8 +20,12 @@ from veilgrid.deploy.service.flexibility.requests import (
     submission_of,
     timeline_at,
 )
-from veilgrid.deploy.service.flexibility.status import flexibility_status
-from veilgrid.deploy.settings import Settings
+from veilgrid.community.flexibility.status import flexibility_status
+from veilgrid.community.log import folder as log_folder
+from veilgrid.community.log import outbox
+from veilgrid.community.log.view import LogState
+from veilgrid.community.settings import Settings
+from veilgrid.control.flexibility.terms import LEAD_S, QUARTER_S, Request, request_at
 from veilgrid.errors import Finding, InputError, SetupError
 
 _WAIT_S: Final = 15.0

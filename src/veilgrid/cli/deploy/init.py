@@ -24,30 +24,29 @@ from zoneinfo import ZoneInfo, available_timezones
 import click
 from click.core import ParameterSource
 
-from veilgrid.billing.sharing import SharingKey
-from veilgrid.billing.terms_input import parse_amount, parse_community_price
-from veilgrid.cli.deploy.charter import pack_bundles
-from veilgrid.cli.warnings import print_warnings
-from veilgrid.deploy import scaffold
-from veilgrid.deploy.deployment_file import (
-    COORDINATIONS,
-    GROUP_SIZE_MIN,
-    PARTIES_MAX,
-    POWER_LIMIT_KW,
-)
-from veilgrid.deploy.enrolment import BUNDLE_SUFFIX, BUNDLES_FOLDER, read_request
-from veilgrid.deploy.folder_files import FIXED_TARIFF, inputs_text
-from veilgrid.deploy.keys import KeyFolder
-from veilgrid.deploy.member_data import SITES_FOLDER, unchanged_folder_notices
-from veilgrid.deploy.next_day import (
+from veilgrid.admin import scaffold
+from veilgrid.admin.enrolment import BUNDLE_SUFFIX, BUNDLES_FOLDER, read_request
+from veilgrid.admin.folder_files import FIXED_TARIFF, inputs_text
+from veilgrid.admin.keys import KeyFolder
+from veilgrid.admin.next_day import (
     PUBLIC_PARAMETERS_FILE,
     PUBLIC_SCENARIO_FOLDER,
     InputsOfProcess,
     NextDay,
     write_next_day,
 )
-from veilgrid.deploy.service_files import write_services
-from veilgrid.deploy.settings import (
+from veilgrid.admin.service_files import write_services
+from veilgrid.billing.sharing import SharingKey
+from veilgrid.billing.terms_input import parse_amount, parse_community_price
+from veilgrid.cli.deploy.charter import pack_bundles
+from veilgrid.cli.warnings import print_warnings
+from veilgrid.community.deployment_file import (
+    COORDINATIONS,
+    GROUP_SIZE_MIN,
+    PARTIES_MAX,
+    POWER_LIMIT_KW,
+)
+from veilgrid.community.settings import (
     COMETBFT_PORT_OFFSET,
     DEPLOYMENT_FILE,
     LEDGERS,
@@ -58,9 +57,10 @@ from veilgrid.deploy.settings import (
     Role,
     local_node_files,
 )
-from veilgrid.deploy.state import LOG_BASE
+from veilgrid.community.state import LOG_BASE
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.devices import Generator
+from veilgrid.home.member_data import SITES_FOLDER, unchanged_folder_notices
 from veilgrid.pki import VALID_DAYS
 from veilgrid.plan.schemes import MPC_SCHEME, uses_mpc
 from veilgrid.scenario.folders import open_scenario

@@ -16,12 +16,9 @@ from pathlib import Path
 import click
 import msgspec
 
-from veilgrid.cli.deploy.charter import change_text, progress_text
-from veilgrid.deploy.enrolment import bundled_change, install_bundle, make_request, party_keys
-from veilgrid.deploy.log.folder import log_id
-from veilgrid.deploy.member_data import unchanged_folder_notices
-from veilgrid.deploy.members.admission import Admission, decode_admission
-from veilgrid.deploy.members.descriptions import (
+from veilgrid.admin.enrolment import bundled_change, install_bundle, make_request, party_keys
+from veilgrid.admin.members.admission import Admission, decode_admission
+from veilgrid.admin.members.descriptions import (
     RISKS,
     community_id,
     describe_process,
@@ -29,13 +26,15 @@ from veilgrid.deploy.members.descriptions import (
     risky_rules,
     trust_notice,
 )
-from veilgrid.deploy.members.edited_rules import approve_bundled
-from veilgrid.deploy.members.host import Host
-from veilgrid.deploy.members.invitations import decode_invitation
-from veilgrid.deploy.members.join import Joined, join_with_admission, join_with_invitation
-from veilgrid.deploy.mqtt import parse_broker
-from veilgrid.deploy.service_files import write_services
-from veilgrid.deploy.settings import (
+from veilgrid.admin.members.edited_rules import approve_bundled
+from veilgrid.admin.members.host import Host
+from veilgrid.admin.members.invitations import decode_invitation
+from veilgrid.admin.members.join import Joined, join_with_admission, join_with_invitation
+from veilgrid.admin.service_files import write_services
+from veilgrid.cli.deploy.charter import change_text, progress_text
+from veilgrid.community.log.folder import log_id
+from veilgrid.community.mqtt import parse_broker
+from veilgrid.community.settings import (
     DEPLOYMENT_FILE,
     ROLES,
     ProcessEntry,
@@ -43,9 +42,10 @@ from veilgrid.deploy.settings import (
     read_deployment,
     read_settings,
 )
-from veilgrid.deploy.state import LOG_BASE
+from veilgrid.community.state import LOG_BASE
 from veilgrid.errors import Finding, InputError, VeilgridError
 from veilgrid.files import PRIVATE_FILE, write_file
+from veilgrid.home.member_data import unchanged_folder_notices
 
 _REQUESTABLE_ROLES = tuple(role for role in ROLES if role not in ("coordinator", "site"))
 _BILLING_KEYS = (
@@ -177,7 +177,7 @@ def join(
     _report(folder, joined, as_json=as_json)
     if not starts:
         return 0
-    from veilgrid.deploy.node.supervise import run_host
+    from veilgrid.node.supervise import run_host
 
     return run_host(folder, (), lambda text: click.echo(text, err=True))
 

@@ -13,16 +13,16 @@ from pathlib import Path
 
 import click
 
+from veilgrid.admin import scaffold
+from veilgrid.admin.keys import KeyFolder, KeyState, RotationStep
+from veilgrid.admin.members.descriptions import community_id
+from veilgrid.admin.members.edited_rules import check_rotation
+from veilgrid.admin.members.host import Host, community_host
 from veilgrid.attest.evidence import NONCE_LENGTH_MIN, binding, encode
 from veilgrid.cli.deploy.charter import pack_bundles
-from veilgrid.deploy import scaffold
-from veilgrid.deploy.keys import KeyFolder, KeyState, RotationStep
-from veilgrid.deploy.log.folder import export, install, log_id
-from veilgrid.deploy.log.records import is_run_by_operator
-from veilgrid.deploy.members.descriptions import community_id
-from veilgrid.deploy.members.edited_rules import check_rotation
-from veilgrid.deploy.members.host import Host, community_host
-from veilgrid.deploy.settings import ROLES, ProcessEntry, Role, read_settings
+from veilgrid.community.log.folder import export, install, log_id
+from veilgrid.community.log.records import is_run_by_operator
+from veilgrid.community.settings import ROLES, ProcessEntry, Role, read_settings
 from veilgrid.errors import Finding, InputError
 from veilgrid.pki import VALID_DAYS, check_name, write_public
 

@@ -14,14 +14,11 @@ from pathlib import Path
 import click
 import msgspec
 
-from veilgrid.cli.deploy.charter import FOLDER, JSON, SEED, progress_text
-from veilgrid.deploy.deployment_file import POWER_LIMIT_KW
-from veilgrid.deploy.members.add_device import add_device
-from veilgrid.deploy.members.edited_rules import list_members
-from veilgrid.deploy.members.host import Host, Outcome
-from veilgrid.deploy.members.invitations import VALID_DAYS, MemberInvitation, encode_invitation
-from veilgrid.deploy.members.join import leave_community
-from veilgrid.deploy.members.membership import (
+from veilgrid.admin.members.edited_rules import list_members
+from veilgrid.admin.members.host import Host, Outcome
+from veilgrid.admin.members.invitations import VALID_DAYS, MemberInvitation, encode_invitation
+from veilgrid.admin.members.join import leave_community
+from veilgrid.admin.members.membership import (
     add_member,
     invite_members,
     invite_to_restore,
@@ -29,8 +26,11 @@ from veilgrid.deploy.members.membership import (
     unused_name,
     used_names,
 )
-from veilgrid.deploy.settings import Settings, local_node_files, read_settings
+from veilgrid.cli.deploy.charter import FOLDER, JSON, SEED, progress_text
+from veilgrid.community.deployment_file import POWER_LIMIT_KW
+from veilgrid.community.settings import Settings, local_node_files, read_settings
 from veilgrid.errors import Finding, InputError
+from veilgrid.home.add_device import add_device
 
 _VALID_DAYS = click.option(
     "--valid-days",
@@ -201,7 +201,7 @@ def link(
     Example:
       veilgrid member link dso home-2 --url https://bills.example.org/
     """
-    from veilgrid.deploy.service.billing.links import create_links, operator_settings, revoke_links
+    from veilgrid.community.billing.links import create_links, operator_settings, revoke_links
 
     operator = operator_settings(folder)
     if revoke:

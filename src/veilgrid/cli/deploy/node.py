@@ -15,10 +15,10 @@ from typing import TextIO
 
 import click
 
-from veilgrid.deploy.maintenance import background_maintenance, try_renewal
-from veilgrid.deploy.node.process_lock import process_lock
-from veilgrid.deploy.settings import COMMITTEE, Settings, read_settings
+from veilgrid.admin.maintenance import background_maintenance, try_renewal
+from veilgrid.community.settings import COMMITTEE, Settings, read_settings
 from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.node.process_lock import process_lock
 from veilgrid.runtime.supervisor.lifeline import end_with_supervisor
 
 _STATE_TEXTS = {"ended": "planning has finished", "failed": "planning has failed"}
@@ -85,9 +85,9 @@ def node(
     if rehearse and not settings.deployment.gate_closure_time:
         advice = "leave it out, or set the time of gate closure as `closes` in deployment.toml"
         raise InputError([Finding("--rehearse", "is for deployments that plan every day", advice)])
-    from veilgrid.deploy.node.health import StatusRegistry, StatusServer
-    from veilgrid.deploy.node.main import DayRunner, Planner, RunOptions
-    from veilgrid.deploy.preflight import check_files
+    from veilgrid.admin.preflight import check_files
+    from veilgrid.node.health import StatusRegistry, StatusServer
+    from veilgrid.node.main import DayRunner, Planner, RunOptions
 
     for warning in check_files(settings, time.time()):
         _log.warning("%s", warning)
@@ -108,8 +108,8 @@ def node(
             except SetupError as error:
                 _log.error("%s; planning continues without the status server", error)
         if settings.deployment.gate_closure_time:
-            from veilgrid.deploy.daily.schedule import Rehearsal
-            from veilgrid.deploy.node.daily import plan_daily
+            from veilgrid.community.daily.schedule import Rehearsal
+            from veilgrid.node.daily import plan_daily
             from veilgrid.report.statements import render_files
 
             planner = Planner(lambda: read_settings(config), options, status_registry)
@@ -132,9 +132,9 @@ def _run_committee(
     if should_exit:
         problem = "apply to planning days; a committee runs until it is stopped"
         raise InputError([Finding("--once, --json, --rehearse", problem, "leave them out")])
+    from veilgrid.admin.preflight import check_files
     from veilgrid.committee.server.node import CommitteeProcess
-    from veilgrid.deploy.node.health import StatusRegistry, StatusServer
-    from veilgrid.deploy.preflight import check_files
+    from veilgrid.node.health import StatusRegistry, StatusServer
 
     for warning in check_files(settings, time.time()):
         _log.warning("%s", warning)
@@ -176,7 +176,7 @@ def _log_to(stream: TextIO, name: str) -> None:
 
 def _health(address: str, as_json: bool) -> int:
     """Query a process; return 0 if it is healthy and 1 if not. No response gives exit code 3."""
-    from veilgrid.deploy.node.health import query_health
+    from veilgrid.node.health import query_health
 
     if not address:
         raise SetupError("the process's file has no `status` address to query")

@@ -12,9 +12,9 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
-from veilgrid.deploy.deployment_file import COORDINATIONS
-from veilgrid.deploy.node.supervise import is_deployment, results_folder, run_host
+from veilgrid.community.deployment_file import COORDINATIONS
 from veilgrid.errors import Finding, InputError
+from veilgrid.node.supervise import is_deployment, results_folder, run_host
 from veilgrid.scenario import BUNDLED_DAY
 
 

@@ -176,7 +176,7 @@ def _run_trials(trials: list[_Trial], workers: Workers) -> Iterator[tuple[str, _
 def _run_trial(trial: _Trial) -> _SchemeResult:
     """Plan a day under one scheme, and attack it if requested."""
     from veilgrid.cli.attack import run_standard_attacks
-    from veilgrid.deploy.local.sealed import ProcessSolver
+    from veilgrid.lab.sealed import ProcessSolver
 
     scheme, scenario = trial.scheme, trial.scenario
     randomness = randomness_of(trial.seed)

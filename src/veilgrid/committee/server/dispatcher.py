@@ -15,7 +15,7 @@ from veilgrid.committee.server.results_log import decode_result_line
 from veilgrid.committee.server.source_changes import configure_queries, load_changes
 from veilgrid.committee.server.verify_results import check_lines
 from veilgrid.committee.signed_calls import dispatcher_of, sign_call
-from veilgrid.deploy.settings import COMMITTEE, Settings, local_node_files, read_settings
+from veilgrid.community.settings import COMMITTEE, Settings, local_node_files, read_settings
 from veilgrid.errors import Finding, InputError, TransportError
 from veilgrid.source.calls import Call, CallRequest
 from veilgrid.source.messages import CoordinatorResponse

@@ -12,7 +12,7 @@ import msgspec
 
 from veilgrid.committee.definition import SourceEntry
 from veilgrid.committee.server.source_changes import SourceAdded, SourceRemoved, append_changes
-from veilgrid.deploy.settings import (
+from veilgrid.community.settings import (
     COMMITTEE,
     DEPLOYMENT_FILE,
     FORMAT,

@@ -9,7 +9,7 @@ import time
 from urllib.parse import urlencode
 
 from veilgrid.committee.server.verify_results import check_lines
-from veilgrid.deploy.settings import Settings
+from veilgrid.community.settings import Settings
 from veilgrid.errors import Finding, InputError, TransportError
 from veilgrid.source import messages as wire
 from veilgrid.source.https import CoordinatorConnection

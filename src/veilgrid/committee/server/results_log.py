@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from veilgrid.deploy.node.health import RESULTS_MAX
+from veilgrid.node.health import RESULTS_MAX
 from veilgrid.source.messages import SignedResult
 
 TAIL_BYTES: Final = 8 << 20

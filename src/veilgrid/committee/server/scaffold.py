@@ -15,6 +15,18 @@ from typing import Final
 
 import msgspec
 
+from veilgrid.admin.enrolment import REQUESTS_FOLDER, SigningRequest, read_request, write_bundles
+from veilgrid.admin.folder_files import (
+    PORT_MAX,
+    STATUS_PORT_OFFSET,
+    create_folder,
+    entry_text,
+    node_text,
+    write_new,
+)
+from veilgrid.admin.keys import KeyFolder
+from veilgrid.admin.next_day import QUERIES_FILE
+from veilgrid.admin.service_files import write_services
 from veilgrid.analytics.aggregate.hierarchy import group_regions
 from veilgrid.committee.config import build_query_configs
 from veilgrid.committee.config_checks import check_committee
@@ -28,19 +40,7 @@ from veilgrid.committee.definition import (
 )
 from veilgrid.committee.server.invitations import write_invitations
 from veilgrid.committee.server.upstream import UPSTREAM_FOLDER
-from veilgrid.deploy.enrolment import REQUESTS_FOLDER, SigningRequest, read_request, write_bundles
-from veilgrid.deploy.folder_files import (
-    PORT_MAX,
-    STATUS_PORT_OFFSET,
-    create_folder,
-    entry_text,
-    node_text,
-    write_new,
-)
-from veilgrid.deploy.keys import KeyFolder
-from veilgrid.deploy.next_day import QUERIES_FILE
-from veilgrid.deploy.service_files import write_services
-from veilgrid.deploy.settings import (
+from veilgrid.community.settings import (
     COMMITTEE,
     DEPLOYMENT_FILE,
     FORMAT,

@@ -25,7 +25,7 @@ from veilgrid.committee.definition import (
     parse_committee_file,
     split_queries,
 )
-from veilgrid.deploy.settings import Settings
+from veilgrid.community.settings import Settings
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.files import PRIVATE_FOLDER, write_file
 from veilgrid.machine import NodeId

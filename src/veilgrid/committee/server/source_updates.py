@@ -8,7 +8,7 @@ from typing import Final
 
 from veilgrid.committee.server.on_demand import connect_to_coordinator
 from veilgrid.committee.server.source_changes import SourceChanges, append_changes, load_changes
-from veilgrid.deploy.settings import Settings
+from veilgrid.community.settings import Settings
 from veilgrid.errors import TransportError, VeilgridError
 from veilgrid.source import messages as wire
 from veilgrid.source.https import CoordinatorConnection

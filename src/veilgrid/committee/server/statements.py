@@ -14,7 +14,7 @@ import msgspec
 from veilgrid.committee.definition import SourceEntry
 from veilgrid.committee.server.results_log import decode_result_line
 from veilgrid.committee.server.source_changes import SourceAdded, SourceChanges, configure_queries
-from veilgrid.deploy.settings import Settings
+from veilgrid.community.settings import Settings
 from veilgrid.source import messages as wire
 from veilgrid.source.statement import (
     DIGESTS,

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from veilgrid.deploy.settings import DeploymentFile
+from veilgrid.community.settings import DeploymentFile
 from veilgrid.source.messages import SignedResult, signers_of
 
 

@@ -13,19 +13,19 @@ from typing import Final
 import msgspec
 
 from veilgrid.backtesting.hardware import Hardware
-from veilgrid.deploy.deployment_file import ProcessEntry
-from veilgrid.deploy.log.folder import export, install
-from veilgrid.deploy.log.outbox import post
-from veilgrid.deploy.log.records import Operation
-from veilgrid.deploy.service.billing.bills import BILLS_FOLDER, Archive, BillRenderer, BillStore
-from veilgrid.deploy.service.community import open_context
-from veilgrid.deploy.service.messages import Message
-from veilgrid.deploy.service.operator import operator_machine
-from veilgrid.deploy.service.party import party_machine
-from veilgrid.deploy.service.planning import PlanningService
-from veilgrid.deploy.service.process import WAKE, ProcessMachine
-from veilgrid.deploy.service.site import site_machine
-from veilgrid.deploy.state import StateError
+from veilgrid.community.billing.bills import BILLS_FOLDER, Archive, BillRenderer, BillStore
+from veilgrid.community.community import open_context
+from veilgrid.community.deployment_file import ProcessEntry
+from veilgrid.community.log.folder import export, install
+from veilgrid.community.log.outbox import post
+from veilgrid.community.log.records import Operation
+from veilgrid.community.messages import Message
+from veilgrid.community.operator import operator_machine
+from veilgrid.community.party import party_machine
+from veilgrid.community.planning import PlanningService
+from veilgrid.community.process import WAKE, ProcessMachine
+from veilgrid.community.site import site_machine
+from veilgrid.community.state import StateError
 from veilgrid.machine import Effect, NodeId, Send, TimerFired
 from veilgrid.runtime.simulator import FaultModel, World
 from veilgrid.secret import SeededRandomness

@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import Final
 
 from veilgrid.backtesting.hardware import HARDWARE
-from veilgrid.deploy.service.billing.bills import BillRenderer
-from veilgrid.deploy.service.setpoint_file import SetpointFile, SiteReport
+from veilgrid.community.billing.bills import BillRenderer
 from veilgrid.errors import invariant
 from veilgrid.grid.devices import ElectricVehicleCharger
 from veilgrid.grid.network import BusId
+from veilgrid.home.setpoint_file import SetpointFile, SiteReport
 from veilgrid.machine import NodeId
 from veilgrid.study.community.community import Community, Setup
 from veilgrid.study.community.process import Process, SparseController

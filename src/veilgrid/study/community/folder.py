@@ -8,17 +8,17 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from veilgrid.deploy.deployment_file import (
+from veilgrid.admin.folder_files import entry_text, node_text, write_new
+from veilgrid.admin.next_day import PUBLIC_PARAMETERS_FILE, write_public_scenario
+from veilgrid.community.deployment_file import (
     DEPLOYMENT_FILE,
     FORMAT,
     ProcessEntry,
     Role,
     read_deployment,
 )
-from veilgrid.deploy.folder_files import entry_text, node_text, write_new
-from veilgrid.deploy.member_data import SITES_FOLDER, write_template
-from veilgrid.deploy.next_day import PUBLIC_PARAMETERS_FILE, write_public_scenario
-from veilgrid.deploy.settings import NodeFile
+from veilgrid.community.settings import NodeFile
+from veilgrid.home.member_data import SITES_FOLDER, write_template
 from veilgrid.machine import NodeId
 from veilgrid.runtime.audit_log import save_signer
 from veilgrid.sealed.public_parameters_file import PublicParametersFile

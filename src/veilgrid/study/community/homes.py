@@ -12,11 +12,11 @@ from veilgrid.backtesting.hardware import Hardware
 from veilgrid.backtesting.household import Household
 from veilgrid.control.model import SiteModel, build_site_model
 from veilgrid.control.site.messages import GRID, Command, Mode, Reading
-from veilgrid.deploy.devices.mqtt_topics import LiveSetpoint
-from veilgrid.deploy.devices.readings import Sample
 from veilgrid.forecast.rolling import has_window, relax_unreachable, slice_scenario, whole_sessions
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
+from veilgrid.home.devices.mqtt_topics import LiveSetpoint
+from veilgrid.home.devices.readings import Sample
 from veilgrid.study.community.recording import Recording
 
 _KEYS: Final = {"soc": "soc_percent", "celsius": "temperature_c", "plugged": "plugged_in"}

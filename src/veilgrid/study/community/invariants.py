@@ -10,10 +10,10 @@ from msgspec.structs import replace
 
 from veilgrid.billing.run import bill
 from veilgrid.billing.statements import Bill
-from veilgrid.deploy.log.view import LogState
-from veilgrid.deploy.service.billing.periods import Period
-from veilgrid.deploy.service.meters import GRID_TABLE, MeterHistory
-from veilgrid.deploy.service.sums.messages import Slot, SlotResult
+from veilgrid.community.billing.periods import Period
+from veilgrid.community.log.view import LogState
+from veilgrid.community.sums.messages import Slot, SlotResult
+from veilgrid.home.meters import GRID_TABLE, MeterHistory
 from veilgrid.machine import NodeId
 from veilgrid.runtime.simulator import Checker
 from veilgrid.study.community.community import Community

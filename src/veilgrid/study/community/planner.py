@@ -14,24 +14,24 @@ from typing import Any, Final
 
 import numpy as np
 
+from veilgrid.community.daily.messages import DailyInputs, Declaration, OperatorInputs, Reading
+from veilgrid.community.daily.ports import PlanRequest, PlanResult
+from veilgrid.community.daily.public_parameters import make_declaration
+from veilgrid.community.daily.rules import announced_rules
+from veilgrid.community.daily.sources import Quantity, Source
+from veilgrid.community.daily.store import run_deployment
+from veilgrid.community.gate_closure import PlanningRun
+from veilgrid.community.log.records import is_run_by_operator
+from veilgrid.community.settings import Settings
+from veilgrid.community.state import DATA_SNAPSHOTS, PLANS, StateError
 from veilgrid.control.bid import convex_bid, with_sharing_rules
 from veilgrid.coordination.baselines import plan_central
 from veilgrid.coordination.public.public_day import standalone_cost, standalone_plans
-from veilgrid.deploy.daily.messages import DailyInputs, Declaration, OperatorInputs, Reading
-from veilgrid.deploy.daily.ports import PlanRequest, PlanResult
-from veilgrid.deploy.daily.public_parameters import make_declaration
-from veilgrid.deploy.daily.rules import announced_rules
-from veilgrid.deploy.daily.sources import Quantity, Source
-from veilgrid.deploy.daily.store import run_deployment
-from veilgrid.deploy.day_files import NO_PLAN_FILE, store_plan
-from veilgrid.deploy.gate_closure import PlanningRun
-from veilgrid.deploy.log.records import is_run_by_operator
-from veilgrid.deploy.node.role import site_plan_json
-from veilgrid.deploy.settings import Settings
-from veilgrid.deploy.state import DATA_SNAPSHOTS, PLANS, StateError
 from veilgrid.files import write_file
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.home.day_files import NO_PLAN_FILE, store_plan
+from veilgrid.node.role import site_plan_json
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.study.community.recording import Recording
 

@@ -8,7 +8,7 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.deploy.daily.calendar import horizon_on, move_to_horizon
+from veilgrid.community.daily.calendar import horizon_on, move_to_horizon
 from veilgrid.errors import Finding, InputError
 from veilgrid.forecast.history import open_history
 from veilgrid.forecast.rolling import has_window, take_intervals

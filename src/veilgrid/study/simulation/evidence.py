@@ -8,9 +8,9 @@ trusted hardware.
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from veilgrid.admin.attestation import PolicyVerifier, make_quote_function
 from veilgrid.attest.policy import Policy, Program
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.deploy.attestation import PolicyVerifier, make_quote_function
 from veilgrid.ledger.day.attestation import EvidenceVerifier, QuoteFunction
 from veilgrid.secret import Secret, SeededRandomness
 

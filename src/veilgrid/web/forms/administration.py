@@ -10,13 +10,13 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from veilgrid.deploy.deployment_file import METER_FILES_FOLDER
-from veilgrid.deploy.log.records import Join
-from veilgrid.deploy.members.descriptions import pending_changes, upcoming_changes
-from veilgrid.deploy.members.host import Host
-from veilgrid.deploy.members.invitations import VALID_DAYS, encode_invitation
-from veilgrid.deploy.members.membership import invite_members, unused_name, vacant_buses
-from veilgrid.deploy.service.flexibility.status import flexibility_status
+from veilgrid.admin.members.descriptions import pending_changes, upcoming_changes
+from veilgrid.admin.members.host import Host
+from veilgrid.admin.members.invitations import VALID_DAYS, encode_invitation
+from veilgrid.admin.members.membership import invite_members, unused_name, vacant_buses
+from veilgrid.community.deployment_file import METER_FILES_FOLDER
+from veilgrid.community.flexibility.status import flexibility_status
+from veilgrid.community.log.records import Join
 from veilgrid.errors import VeilgridError
 from veilgrid.web.forms.login import (
     check_form_key,

@@ -13,27 +13,27 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
-from veilgrid.deploy.connectors import setup
-from veilgrid.deploy.connectors.connection import Connection, SetupResult, load_connection
-from veilgrid.deploy.connectors.home_assistant.client import Client, EntityState
-from veilgrid.deploy.connectors.home_assistant.picks import action_roles, choices, sensor_roles
-from veilgrid.deploy.connectors.home_assistant.sensors import dashboard_sources
-from veilgrid.deploy.connectors.member_devices import (
+from veilgrid.admin.members.descriptions import fingerprint, risky_rules
+from veilgrid.admin.members.invitations import MemberInvitation, decode_invitation
+from veilgrid.admin.members.join import join_with_invitation, preview_invitation
+from veilgrid.admin.service_files import write_services
+from veilgrid.community.settings import Settings
+from veilgrid.community.state import CONNECTION
+from veilgrid.errors import Finding, InputError, VeilgridError
+from veilgrid.home.add_device import add_device
+from veilgrid.home.connectors import setup
+from veilgrid.home.connectors.connection import Connection, SetupResult, load_connection
+from veilgrid.home.connectors.home_assistant.client import Client, EntityState
+from veilgrid.home.connectors.home_assistant.picks import action_roles, choices, sensor_roles
+from veilgrid.home.connectors.home_assistant.sensors import dashboard_sources
+from veilgrid.home.connectors.member_devices import (
     GRID_NAME,
     SetupRequest,
     choose_bus,
     listed_devices,
     split_pick,
 )
-from veilgrid.deploy.devices.readings import GRID
-from veilgrid.deploy.members.add_device import add_device
-from veilgrid.deploy.members.descriptions import fingerprint, risky_rules
-from veilgrid.deploy.members.invitations import MemberInvitation, decode_invitation
-from veilgrid.deploy.members.join import join_with_invitation, preview_invitation
-from veilgrid.deploy.service_files import write_services
-from veilgrid.deploy.settings import Settings
-from veilgrid.deploy.state import CONNECTION
-from veilgrid.errors import Finding, InputError, VeilgridError
+from veilgrid.home.devices.readings import GRID
 from veilgrid.web.forms.login import findings_of, number_of, text_of
 from veilgrid.web.processes import ProcessMonitor
 from veilgrid.web.rendering import Home, form_key, host_state, render_page, state_of

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.deploy.deployment_file import METER_FILES_FOLDER, DeploymentFile
+from veilgrid.community.deployment_file import METER_FILES_FOLDER, DeploymentFile
 from veilgrid.errors import Finding, InputError, VeilgridError
 from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, make_folder, write_file
 from veilgrid.scenario.discovery import InputFile

@@ -10,9 +10,9 @@ from starlette.datastructures import FormData
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
-from veilgrid.deploy.devices.wishes import Departure, Wishes, load_wishes, save_wishes
-from veilgrid.deploy.state import StateError
+from veilgrid.community.state import StateError
 from veilgrid.errors import Finding, InputError, VeilgridError
+from veilgrid.home.devices.wishes import Departure, Wishes, load_wishes, save_wishes
 from veilgrid.web.forms.login import findings_of, number_of, text_of
 from veilgrid.web.member import MemberView, member_view, read_own_scenario
 from veilgrid.web.member_home import Car

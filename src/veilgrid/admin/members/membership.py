@@ -1,0 +1,327 @@
+"""Invite, admit, restore and remove the members of a running community [deploy 6].
+
+A bus without a member is *vacant*. It belongs to the operator's own site process until a member
+takes it over. Every change is proposed to the community's log, and counts from the next plan.
+"""
+
+import itertools
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+
+import msgspec
+
+from veilgrid.admin.enrolment import (
+    BUNDLE_SUFFIX,
+    BUNDLES_FOLDER,
+    REQUEST_SUFFIX,
+    REQUESTS_FOLDER,
+    SigningRequest,
+    decode_request,
+    encode_request,
+    read_request,
+)
+from veilgrid.admin.folder_files import PORT_MAX, STATUS_PORT_OFFSET
+from veilgrid.admin.members.admission import make_admission
+from veilgrid.admin.members.host import Host, Outcome
+from veilgrid.admin.members.invitations import (
+    IssuedInvitation,
+    MemberInvitation,
+    load_issued,
+    lock_issued,
+    save_issued,
+)
+from veilgrid.admin.members.network import public_scenario
+from veilgrid.community.log.changes import has_plain_texts
+from veilgrid.community.log.folder import log_id
+from veilgrid.community.log.records import Join, Remove, ReplaceKey, Withdraw, digest
+from veilgrid.community.log.view import LogState, Membership
+from veilgrid.community.settings import ProcessEntry
+from veilgrid.errors import Finding, InputError, Unreachable, VeilgridError
+from veilgrid.pki import check_name, is_valid_name, write_private, write_public
+from veilgrid.runtime.audit_log import fresh_signer
+
+
+def invite_members(
+    folder: Path,
+    buses_by_name: Mapping[str, tuple[str, ...]],
+    expires_s: float,
+    metering_point: str = "",
+    power_kw: float = 0.0,
+) -> list[MemberInvitation]:
+    """Approve new members in advance; this cancels an earlier invitation and its pending join.
+
+    Raises
+    ------
+    InputError
+        A name is invalid or in use, or a bus is not vacant. No invitation is issued then.
+    """
+    host = _operator_host(folder)
+    state, findings = host.expected_state(), list[Finding]()
+    for name, buses in buses_by_name.items():
+        if is_valid_name(f"{name}-site"):
+            findings += _conflicts(state, name, buses)
+        else:
+            advice = "give --name with at most 59 letters, digits, '.', '_' and '-'"
+            findings.append(Finding(name, "cannot be the name of a member", advice))
+    if metering_point and len(buses_by_name) > 1:
+        findings.append(Finding("--metering-point", "is for one member", "invite each by itself"))
+    if not has_plain_texts(Join("", "", (), metering_point=metering_point)):
+        advice = "type it again; a copied text can hold letters that only look like these"
+        problem = f"{metering_point!a} has characters other than printable ASCII"
+        findings.append(Finding("--metering-point", problem, advice))
+    if findings:
+        raise InputError(findings)
+    terms = IssuedInvitation(
+        buses=(),
+        verify_key="",
+        expires_s=expires_s,
+        status_port=0,
+        metering_point=metering_point,
+        power_kw=power_kw,
+    )
+    with lock_issued(folder):
+        return [
+            _issue(host, state, name, msgspec.structs.replace(terms, buses=buses))
+            for name, buses in buses_by_name.items()
+        ]
+
+
+def invite_to_restore(folder: Path, name: str, expires_s: float) -> MemberInvitation:
+    """Return an invitation with which a member that has lost its disk gets a new key."""
+    host = _operator_host(folder)
+    join = _present_member(state := host.state(), name).join
+    if not join.node.endswith("-site"):
+        raise InputError([Finding(join.node, "has not joined with keys of its own")])
+    terms = IssuedInvitation(
+        buses=join.buses, verify_key="", expires_s=expires_s, status_port=0, is_restore=True
+    )
+    with lock_issued(folder):
+        return _issue(host, state, join.node.removesuffix("-site"), terms)
+
+
+def vacant_buses(state: LogState) -> list[str]:
+    """Return the customers' connections without a member process, also those that are coming."""
+    charter, taken = state.charters[-1].charter, _owners(state)
+    buses = public_scenario(charter).network.buses
+    return [str(bus.name) for bus in buses if bus.kind == "customer" and bus.name not in taken]
+
+
+def unused_name(folder: Path, bus: str) -> str:
+    """Return the default name of a bus's new member, which no earlier member has had.
+
+    Bills identify a member by name and bus, so a reused name would merge two tenancies.
+    """
+    used = used_names(folder)
+    names = itertools.chain([bus], (f"{bus}.{number}" for number in itertools.count(2)))
+    return next(name for name in names if name not in used)
+
+
+def used_names(folder: Path) -> set[str]:
+    """Return the names of the present and former members."""
+    nodes = _operator_host(folder).expected_state().members
+    requests = (folder / REQUESTS_FOLDER).glob(f"*{REQUEST_SUFFIX}")
+    return {node.removesuffix("-site") for node in nodes} | {path.stem for path in requests}
+
+
+def admit_invited(host: Host, name: str, request_data: bytes | None, now_s: float) -> bytes:
+    """Propose a member whose request was signed with its invitation, and return its admission.
+
+    Without a request, nothing is proposed. A member that repeats its request gets an admission
+    again. This runs in the operator's process, and writes only its state and ``requests/``.
+
+    Raises
+    ------
+    InputError
+        The invitation is used or has expired, or the request asks for something else.
+    Unreachable
+        The community has not been founded yet.
+    """
+    issued, state = load_issued(host.folder, name), host.expected_state()
+    if issued is None:
+        raise InputError([Finding(f"the invitation of {name}", "is unknown")])
+    if request_data is None:
+        _check_unused(name, issued, now_s)
+        return make_admission(host, None)
+    request = decode_request(request_data, name)
+    entry = _site_entry(request, name)
+    if (request.organisation, entry.buses) != (name, issued.buses):
+        advice = "join with an empty folder"
+        raise InputError([Finding(name, "asks for other buses than its invitation", advice)])
+    change = (
+        ReplaceKey(entry.node, entry.verify_key)
+        if issued.is_restore
+        else _join(state, entry, issued.metering_point, issued.power_kw)
+    )
+    if issued.used_by not in ("", entry.verify_key) or not _is_admitted(state, change):
+        _check_unused(name, issued, now_s)
+    # This comes first, because the process may stop while it waits for the log.
+    save_issued(host.folder, name, msgspec.structs.replace(issued, used_by=entry.verify_key))
+    try:
+        if not _is_admitted(state, change):
+            _propose(host, state, change)
+    except VeilgridError:
+        save_issued(host.folder, name, issued)
+        raise
+    return make_admission(host, change, issued.status_port)
+
+
+def add_member(
+    folder: Path, request_path: Path, metering_point: str = "", power_kw: float = 0.0
+) -> tuple[ProcessEntry, Path, Outcome]:
+    """Propose the member of a request file; return its entry, its bundle and the progress.
+
+    Raises
+    ------
+    InputError
+        The request asks for another role, a name in use, or a bus that is not vacant.
+    """
+    host, request = Host.open(folder), read_request(request_path)
+    check_name("organisation", request.organisation)
+    entry, state = _site_entry(request, str(request_path)), host.expected_state()
+    change = _join(state, entry, metering_point, power_kw)
+    status_port = _status_port(folder, state)
+    outcome = _propose(host, state, change)
+    return entry, write_admission(host, request, make_admission(host, change, status_port)), outcome
+
+
+def write_admission(host: Host, request: SigningRequest, admission: bytes) -> Path:
+    """Keep a request that this host has approved, and return the path of its bundle."""
+    name = request.organisation
+    (host.folder / REQUESTS_FOLDER).mkdir(exist_ok=True)
+    write_public(host.folder / REQUESTS_FOLDER / f"{name}{REQUEST_SUFFIX}", encode_request(request))
+    (host.folder / BUNDLES_FOLDER).mkdir(mode=0o700, exist_ok=True)
+    write_private(path := host.folder / BUNDLES_FOLDER / f"{name}{BUNDLE_SUFFIX}", admission)
+    return path
+
+
+def remove_member(folder: Path, name: str) -> tuple[str, Outcome]:
+    """Propose the end of a membership; return its site process and the progress.
+
+    ``name`` is that of the member or of its process. No data are deleted.
+    """
+    host = Host.open(folder)
+    host.approvers()
+    node = _present_member(host.expected_state(), name).join.node
+    return node, host.propose(Remove(node))
+
+
+def _operator_host(folder: Path) -> Host:
+    if (host := Host.open(folder)).main.me.role != "operator":
+        problem = "is not the operator's folder of a deployment with daily inputs"
+        raise InputError([Finding(str(folder), problem, "a party can use `veilgrid member add`")])
+    return host
+
+
+def _present_member(state: LogState, name: str) -> Membership:
+    members = {node: member for node, member in state.members.items() if not member.end_day}
+    if member := members.get(name) or members.get(f"{name}-site"):
+        return member
+    names = (f"{node} at {', '.join(member.join.buses)}" for node, member in members.items())
+    advice = f"members: {'; '.join(names) or 'none'}"
+    raise InputError([Finding(name, "is not a member's site process", advice)])
+
+
+def _issue(host: Host, state: LogState, name: str, terms: IssuedInvitation) -> MemberInvitation:
+    deployment, signer = state.deployment_on(state.today), fresh_signer()
+    operator = next(entry for entry in deployment.process if entry.role == "operator")
+    if operator.verify_key != host.main.me.verify_key:
+        raise InputError([Finding(str(host.folder), f"cannot invite: {operator.node} does today")])
+    earlier = load_issued(host.folder, name)
+    for key, proposal in host.expected_state().proposals.items():
+        # Whoever has used the earlier invitation may not be the one for whom it was meant.
+        if earlier and getattr(proposal.change, "verify_key", None) == earlier.used_by:
+            senders = [own for own in host.processes if own.node in proposal.approvers]
+            if senders:
+                host.execute(Withdraw(key), senders)
+    port = earlier.status_port if earlier else _status_port(host.folder, state)
+    issued = msgspec.structs.replace(terms, verify_key=signer.verify_key.hex(), status_port=port)
+    save_issued(host.folder, name, issued)
+    return MemberInvitation(
+        host=operator.host,
+        port=deployment.daily_inputs_port,
+        operator=operator.node,
+        operator_key=bytes.fromhex(operator.verify_key),
+        name=name,
+        buses=terms.buses,
+        seed=signer.seed.reveal_to("the invited member"),
+        log_id=log_id(host.main),
+    )
+
+
+def _status_port(folder: Path, state: LogState) -> int:
+    """Count former and invited members too, so that members on one host never share a port."""
+    deployment = state.charters[-1].charter.deployment
+    names = {path.stem for path in (folder / REQUESTS_FOLDER).glob("*")}
+    names |= {node.removesuffix("-site") for node in state.members}
+    port = deployment.daily_inputs_port + STATUS_PORT_OFFSET + len(deployment.process) + len(names)
+    return port if port <= PORT_MAX else 0
+
+
+def _check_unused(name: str, issued: IssuedInvitation, now_s: float) -> None:
+    if issued.used_by or now_s > issued.expires_s:
+        problem = "has been used" if issued.used_by else "has expired"
+        advice = "ask the operator for a new one"
+        raise InputError([Finding(f"the invitation of {name}", problem, advice)])
+
+
+def _site_entry(request: SigningRequest, where: str) -> ProcessEntry:
+    """Return the only process of a request, which must be a site process."""
+    if [process.entry.role for process in request.processes] != ["site"]:
+        advice = "ask again with --bus and without --role; a party needs `veilgrid charter replace`"
+        raise InputError([Finding(where, "is not for one site process", advice)])
+    return msgspec.structs.replace(request.entries()[0], port=None, source_port=None)
+
+
+def _join(state: LogState, entry: ProcessEntry, metering_point: str, power_kw: float) -> Join:
+    """Return the record of a newcomer, or of a former member that returns to its buses."""
+    name, former = entry.node.removesuffix("-site"), state.members.get(entry.node)
+    if former and former.join.buses == entry.buses and not (metering_point or power_kw):
+        return msgspec.structs.replace(former.join, verify_key=entry.verify_key)
+    return Join(entry.node, entry.verify_key, entry.buses, name, metering_point, power_kw)
+
+
+def _is_admitted(state: LogState, change: Join | ReplaceKey) -> bool:
+    member = state.members.get(change.node)
+    is_member = member and not member.end_day and member.entry().verify_key == change.verify_key
+    return bool(is_member) or digest(change) in state.proposals
+
+
+def _propose(host: Host, state: LogState, change: Join | ReplaceKey) -> Outcome:
+    name, is_new = change.node.removesuffix("-site"), isinstance(change, Join)
+    if isinstance(change, Join) and (findings := list(_conflicts(state, name, change.buses))):
+        raise InputError(findings)
+    # A newcomer without a copy of the log would take itself for a founder that was left out.
+    is_unopposed = state.charters[0].charter.deployment.join_approvals == 1
+    if not (is_new and is_unopposed and host.main.me.role == "operator") and not state.founded_day:
+        raise Unreachable("the parties have not founded the community yet, which needs them to run")
+    return host.propose(change)
+
+
+def _owners(state: LogState) -> dict[str, str]:
+    members = [member for member in state.members.values() if not member.end_day]
+    return {bus: member.join.node for member in members for bus in member.join.buses}
+
+
+def _conflicts(state: LogState, name: str, buses: Sequence[str]) -> Iterator[Finding]:
+    charter, owners = state.charters[-1].charter, _owners(state)
+    if (member := state.members.get(f"{name}-site")) and not member.end_day:
+        advice = "choose another --name, or use `veilgrid member restore` if it has lost its disk"
+        yield Finding(name, "is a member already", advice)
+    elif member and member.join.buses != tuple(buses):
+        problem = f"was the member at {', '.join(member.join.buses)}, and can return only there"
+        yield Finding(name, problem, "choose another --name")
+    if charter.deployment.attested:
+        advice = "turn it off with `veilgrid charter set DIR attested=false`"
+        yield Finding(name, "cannot provide the attestation evidence that is required", advice)
+    kinds = {str(bus.name): bus.kind for bus in public_scenario(charter).network.buses}
+    vacant = vacant_buses(state)
+    for bus in (bus for bus in buses if bus not in vacant):
+        if bus not in kinds:
+            problem = "does not exist in the network"
+        elif kinds[bus] != "customer":
+            problem = f"is a {kinds[bus]} bus, not a customer's connection"
+        else:
+            problem = f"is not vacant: it belongs to {owners[bus]}"
+        yield Finding(f"bus {bus}", problem, f"vacant buses: {', '.join(vacant) or 'none'}")
+    if not buses or len(set(buses)) < len(buses):
+        yield Finding(name, "names no bus, or the same bus twice")

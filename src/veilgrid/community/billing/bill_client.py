@@ -1,0 +1,361 @@
+"""What sites and the operator do alike: submit an input to each slot, and collect its result."""
+
+import logging
+from abc import abstractmethod
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+import msgspec
+from nacl.exceptions import CryptoError
+from nacl.public import PrivateKey, PublicKey, SealedBox
+
+from veilgrid.billing import protocol
+from veilgrid.billing.addresses import ISSUER
+from veilgrid.billing.archive import changed_terms
+from veilgrid.billing.protocol import Proof
+from veilgrid.billing.statements import Bill
+from veilgrid.billing.totals import MeterSeries
+from veilgrid.community.billing.bill_messages import (
+    BillDelivery,
+    BillIndex,
+    BillInput,
+    BillJob,
+    BillReceipt,
+    BillRequest,
+    BillSlot,
+    CertifiedInput,
+    Claims,
+    InputBody,
+    InputHeader,
+    SlotBill,
+    digest_of,
+)
+from veilgrid.community.billing.bills import BillStore, CollectedBill, Note
+from veilgrid.community.billing.periods import Period
+from veilgrid.community.billing.slots import (
+    RECEIPT_DOMAIN,
+    BillingService,
+    SlotState,
+    bill_topic,
+    session_of,
+)
+from veilgrid.community.log.records import Submit
+from veilgrid.community.process import Context
+from veilgrid.community.state import BILLS_COLLECTED, BILLS_SENT
+from veilgrid.errors import VeilgridError, invariant
+from veilgrid.machine import Effect, NodeId, Send
+from veilgrid.mpc.inputs.client import submit
+from veilgrid.signature import derive_decryption_key, derive_encryption_key, verify
+
+_RARELY: Final = 15
+"""What is unlikely to have changed is tried again after this many times ``patience_s``."""
+_INDEX_PERIOD_S: Final = 7 * 86_400
+"""The index is asked for this often, as the log forgets a result while a process is cut off."""
+_log = logging.getLogger("veilgrid.node")
+
+
+@dataclass(frozen=True)
+class Draft:
+    """An input in the clear: readings by connection, and notes by recipient."""
+
+    claims: Claims
+    readings: Mapping[str, MeterSeries] = field(default_factory=dict)
+    notes: Mapping[str, Note] = field(default_factory=dict)
+
+
+class SentInput(msgspec.Struct, frozen=True):
+    """An input as it was sent, and the `readings_digest` of its readings, which stays here."""
+
+    input: BillInput
+    readings: bytes
+
+
+def readings_digest(state: SlotState, readings: Mapping[str, MeterSeries]) -> bytes:
+    """Return a digest that changes whenever a submitted number does."""
+    terms = state.job.terms
+    return digest_of({k: protocol.input_values(terms, v).tobytes() for k, v in readings.items()})
+
+
+def _check_note(job: BillJob, recipient: str, note: Note) -> None:
+    """Refuse a note that would tell a site process about another's members [security 2.5]."""
+    members = job.members_of(recipient)
+    invariant(
+        note.meters.keys() <= {*job.connections_of(*members)}
+        and note.addresses.keys() <= {ISSUER, *members}
+        and note.earlier.keys() <= {*members},
+        "a note concerns only the members of its recipient",
+    )
+
+
+class BillingClient(BillingService):
+    """Submits `_draft` to each open slot, and passes each result to `_store`, in their order."""
+
+    draft_patiences = _RARELY
+
+    def __init__(self, context: Context, archive: BillStore) -> None:
+        super().__init__(context)
+        self.archive = archive
+        self._collected: set[BillSlot] | None = None
+        self._receipts: dict[BillSlot, dict[str, bytes]] = {}
+        self._indexes: dict[NodeId, set[BillSlot]] = {}
+        self._index_period = 0.0
+        self._deliveries: dict[BillSlot, dict[NodeId, BillDelivery]] = {}
+        self._refetched: set[BillSlot] = set()
+        self._tried_s: dict[object, float] = {}
+        self.problems: dict[str, str] = {}
+
+    @property
+    def collected(self) -> set[BillSlot]:
+        """The slots whose result is in the archive."""
+        if self._collected is None:
+            self._collected = self.context.state.load(BILLS_COLLECTED, set[BillSlot]) or set()
+        return self._collected
+
+    @abstractmethod
+    def _draft(self, state: SlotState, closed: list[Bill]) -> Draft | None:
+        """Return this process's input, if it has one now. ``closed`` are the period's bills."""
+
+    @abstractmethod
+    def _store(self, collected: CollectedBill, closed: list[Bill]) -> None:
+        """Write the statements of a result, unless it is among the period's bills, ``closed``."""
+
+    def _advance(self, periods: list[tuple[Period, list[SlotState]]], now_s: float) -> list[Effect]:
+        effects: list[Effect] = []
+        slots = {period.label: own for period, own in periods}
+        states = [s for own in slots.values() for s in own if self._is_concerned(s)]
+        for state in states:
+            if state.is_closed:
+                self._receipts.pop(state.slot, None)
+                if state is slots[state.slot.label][-1] and state.slot not in self._deliveries:
+                    self.problems.pop(state.slot.label, None)
+            elif self.me not in state.submitters:
+                effects += self._submit(state)
+        if self._index_period != (period_number := now_s // _INDEX_PERIOD_S):
+            self._index_period, self._indexes = period_number, {}
+        listed = Counter(slot for slots in self._indexes.values() for slot in slots)
+        wanted = {state.slot for state in states if state.is_billed}
+        wanted |= {slot for slot in listed if listed[slot] > self.directory.degree}
+        for slot in sorted((wanted | self._deliveries.keys()) - self.collected):
+            self._deliveries.setdefault(slot, {})
+            if self._is_due(slot) and not self._collect(slot):
+                effects += [Send(party, BillRequest(slot)) for party in self.directory.parties]
+        awaited = [self._is_awaited(period, own, now_s) for period, own in periods]
+        if any(awaited) and self._is_due("sync", _RARELY):
+            self.context.log.sync()
+        connected = self.context.connected()
+        unasked = [p for p in self.directory.parties if p not in self._indexes and p in connected]
+        has_most = len(self._indexes) >= len(self.directory.parties) - self.directory.degree
+        if unasked and self._is_due("index", _RARELY if has_most else 1):
+            effects += [Send(party, BillRequest()) for party in unasked]
+        self._tried_s = {k: s for k, s in self._tried_s.items() if now_s - s < self.window_s}
+        self.status.set_failure("bills", "; ".join(self.problems.values()))
+        return effects
+
+    def on_message(self, sender: NodeId, message: Any) -> list[Effect]:
+        """Handle a message of billing."""
+        if sender not in self.directory.parties:
+            return []
+        match message:
+            case BillReceipt(slot, signature) if slot in self._receipts:
+                self._on_receipt(sender, slot, signature)
+            case BillIndex(slots) if sender not in self._indexes:
+                self._indexes[sender] = set(slots)
+                return self.advance()
+            case BillDelivery(bill) if bill.slot in self._deliveries:
+                self._deliveries[bill.slot][sender] = message
+                known = set(self._deliveries)
+                if self._collect(bill.slot) or known != self._deliveries.keys():
+                    return self.advance()
+        return []
+
+    def _is_awaited(self, period: Period, states: list[SlotState], now_s: float) -> bool:
+        """Return whether the log should have news of a period soon; otherwise wake when it will."""
+        if states and not states[-1].is_done:
+            return states[-1].may_close
+        if now_s < (due_s := period.due_s(len(states))):
+            self.wake_at(due_s)
+        return due_s <= now_s < due_s + self.window_s
+
+    def _is_concerned(self, state: SlotState) -> bool:
+        return self.me == self.directory.operator or bool(state.job.members_of(self.me))
+
+    def _is_due(self, task: object, patiences: int = 1) -> bool:
+        """Allow a task once in some multiple of ``patience_s``, and wake up for its repetition."""
+        last_s, interval_s = self._tried_s.get(task), patiences * self.patience_s
+        is_due = last_s is None or not last_s <= self.context.clock() < last_s + interval_s
+        if is_due:
+            self._tried_s[task] = self.context.clock()
+        self.wake_at(self._tried_s[task] + interval_s)
+        return is_due
+
+    def _submit(self, state: SlotState) -> list[Effect]:
+        """Send the input to the parties until enough of them have confirmed it."""
+        slot = state.slot
+        if state.billed and state.billed.slot not in self.collected:
+            return []
+        if slot not in self._receipts:
+            patiences = self.draft_patiences if state.may_close else self.idle_patiences
+            if not self._is_due(("draft", slot, state.may_close), patiences):
+                return []
+            self._prepare(state)
+        if slot not in self._receipts or not self._is_due(("send", slot)):
+            return []
+        if len(self._receipts[slot]) >= len(state.job.parties) - state.job.degree:
+            self.context.log.sync()
+            return []
+        sent = self.context.state.load(BILLS_SENT, SentInput, slot.key)
+        return [Send(party, sent.input) for party in state.job.parties] if sent else []
+
+    def _prepare(self, state: SlotState) -> None:
+        """Store the input, if there is one. The parties accept only one, also after a restart."""
+        slot, store = state.slot, self.context.state
+        try:
+            if store.load(BILLS_SENT, SentInput, slot.key) is not None:
+                self._receipts[slot] = {}
+            elif draft := self._draft(state, self.archive.revisions(state.job.terms)):
+                store.save(BILLS_SENT, self._seal(state, draft), slot.key)
+                self._receipts[slot] = {}
+                _log.info("submitting an input to the bill of %s", state.job.terms.period())
+        except (VeilgridError, OSError) as error:
+            self.problems[slot.label] = f"no input to the bill from {slot.label}: {error}"
+        else:
+            self.problems.pop(slot.label, None)
+
+    def earlier_claims(self, state: SlotState, closed: list[Bill]) -> Claims | None:
+        """Return the claims about bills from before the log; None if a correction is impossible."""
+        if state.billed or not closed:
+            return Claims()
+        changes = changed_terms(closed[-1].terms, state.job.terms)
+        problem = (
+            f"{state.job.terms.period()} was closed on other terms ({'; '.join(changes)}), so only "
+            "`veilgrid bill` can correct it"
+        )
+        self.status.set_warning(f"terms_{state.slot.label}", problem if changes else "")
+        estimates = tuple(s.member for s in closed[-1].statements if s.missing)
+        count = closed[-1].revision + 1
+        return None if changes else Claims(earlier_count=count, earlier_estimates=estimates)
+
+    def _seal(self, state: SlotState, draft: Draft) -> SentInput:
+        job, slot = state.job, state.slot
+        keys = [derive_encryption_key(key) for key in job.terms.party_keys]
+        submissions = tuple(
+            submit(
+                session_of(slot),
+                connection,
+                protocol.input_values(job.terms, series),
+                degree=job.degree,
+                encryption_keys=keys,
+                signer=self.context.signer,
+                randomness=self.context.randomness,
+            )
+            for connection, series in draft.readings.items()
+        )
+        for node, note in draft.notes.items():
+            if node != self.me:
+                _check_note(job, node, note)
+        notes = {
+            node: SealedBox(PublicKey(derive_encryption_key(key))).encrypt(
+                msgspec.msgpack.encode(note)
+            )
+            for node, note in draft.notes.items()
+            if (key := self.directory.verify_key(node))
+        }
+        body = InputBody(submissions, notes)
+        header = InputHeader(
+            slot, self.me, self.context.signer.verify_key, draft.claims, digest_of(body)
+        )
+        return SentInput(BillInput(header, body), readings_digest(state, draft.readings))
+
+    def _on_receipt(self, party: NodeId, slot: BillSlot, signature: bytes) -> None:
+        sent, state = (
+            self.context.state.load(BILLS_SENT, SentInput, slot.key),
+            self.slot_state(slot),
+        )
+        if sent is None or state is None or party not in state.job.parties:
+            return
+        header, receipts = sent.input.header, self._receipts[slot]
+        key = state.job.terms.party_keys[state.job.parties.index(party)]
+        if party not in receipts and verify(key, RECEIPT_DOMAIN, digest_of(header), signature):
+            receipts[party] = signature
+            if len(receipts) == len(state.job.parties) - state.job.degree:
+                payload = msgspec.msgpack.encode(CertifiedInput(header, receipts))
+                self.context.log.submit(Submit(bill_topic(slot), payload))
+
+    def _collect(self, slot: BillSlot) -> bool:
+        """Store a result if the deliveries prove it; return whether it has been stored."""
+        collected = next(self._proven(slot), None)
+        if collected is None:
+            return False
+        terms, previous = collected.bill.job.terms, collected.bill.previous
+        try:
+            closed = self.archive.revisions(terms)
+            if previous and not collected.follows(closed) and slot not in self._refetched:
+                # The previous one may have been deleted from the archive.
+                self._refetched.add(slot)
+                self.collected.discard(previous)
+            unwritten = (
+                f"the correction of {terms.period()} is not written, because the bill that it "
+                "corrects is not on this host; the operator has a copy of both"
+            )
+            is_waiting = previous is not None and previous not in self.collected
+            is_writable = not is_waiting and collected.can_deduct(closed)
+            self.status.set_warning(f"correction_{slot.label}", "" if is_writable else unwritten)
+            if previous and is_waiting:
+                self._deliveries.setdefault(previous, {})
+                self.wake_at(self.context.clock() + self.patience_s)
+                return False
+            if is_writable:
+                self._store(collected, closed)
+            self.context.state.save(BILLS_COLLECTED, sorted({*self.collected, slot}))
+        except (VeilgridError, OSError) as error:
+            self.problems[slot.label] = f"the bill from {slot.label} cannot be stored: {error}"
+            self.status.set_failure("bills", "; ".join(self.problems.values()))
+            return False
+        self.problems.pop(slot.label, None)
+        self.collected.add(slot)
+        del self._deliveries[slot]
+        for later in self._deliveries:
+            if later.label == slot.label:
+                self._tried_s.pop(later, None)
+        self.wake_at(self.context.clock())
+        return True
+
+    def _proven(self, slot: BillSlot) -> Iterator[CollectedBill]:
+        """Yield the result that more parties deliver than may be corrupt, if it can be opened."""
+        deliveries = self._deliveries[slot]
+        for bill in [delivery.bill for delivery in deliveries.values()]:
+            agreeing = {party: d for party, d in deliveries.items() if d.bill == bill}
+            if len(agreeing) > self.directory.degree:
+                proofs = {name: self._proof(bill, name, agreeing) for name in bill.outputs}
+                if all(proofs.values()):
+                    valid = {name: proof for name, proof in proofs.items() if proof}
+                    yield CollectedBill(bill, valid, self._open_note(bill))
+                return
+
+    def _proof(
+        self, bill: SlotBill, member: str, by_party: dict[NodeId, BillDelivery]
+    ) -> Proof | None:
+        output, signatures = bill.outputs[member], {}
+        for party, key in zip(bill.job.parties, bill.job.terms.party_keys, strict=True):
+            signature = by_party[party].signatures.get(member, b"") if party in by_party else b""
+            if verify(key, protocol.DOMAIN, msgspec.msgpack.encode(output.entry), signature):
+                signatures[key.hex()] = signature
+        seeds = output.matching_seeds(
+            [s for d in by_party.values() for s in d.seeds.get(member, ())]
+        )
+        is_complete = seeds is not None and len(signatures) > bill.job.degree
+        return Proof(output.entry, signatures, seeds or b"") if is_complete else None
+
+    def _open_note(self, bill: SlotBill) -> Note:
+        """Return the operator's note; an empty one if it is absent, invalid or for an old key."""
+        key = PrivateKey(derive_decryption_key(self.context.signer).reveal_to("decryption"))
+        try:
+            plain = SealedBox(key).decrypt(bill.notes.get(self.me, b""))
+            note = msgspec.msgpack.decode(plain, type=Note)
+        except (CryptoError, msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            return Note()
+        count = bill.job.terms.horizon.interval_count
+        is_valid = all({len(m.drawn), len(m.fed_in)} == {count} for m in note.meters.values())
+        return note if is_valid else Note()

@@ -1,0 +1,262 @@
+"""The operator's billing: supply the grid operator's files, and collect a copy of each bill.
+
+The operator starts nothing. It keeps the `RunStatus` of each period for its page.
+"""
+
+import contextlib
+import dataclasses
+import logging
+import math
+from datetime import datetime, timedelta
+from pathlib import Path
+from zoneinfo import ZoneInfo
+
+from msgspec.structs import replace
+
+from veilgrid.billing.addresses import ISSUER, keep_recipients
+from veilgrid.billing.statements import Address, Bill, substation_warnings
+from veilgrid.billing.terms import BillingTerms
+from veilgrid.billing.totals import MICRO
+from veilgrid.community.billing.bill_client import BillingClient, Draft
+from veilgrid.community.billing.bill_messages import BillJob, Claims
+from veilgrid.community.billing.bill_status import RunState, RunStatus
+from veilgrid.community.billing.bill_tables import SubstationMeter, read_operator_addresses
+from veilgrid.community.billing.bills import (
+    FINAL_ADVICE,
+    BillStore,
+    CollectedBill,
+    Note,
+    PeriodRecord,
+    last_totals,
+)
+from veilgrid.community.billing.periods import Period, make_bill_job
+from veilgrid.community.billing.slots import SlotState, is_group_large_enough
+from veilgrid.community.billing.supplied import Supply, supplied_series, unconfirmed_feed_in
+from veilgrid.community.billing.supply_monitor import SupplyMonitor
+from veilgrid.community.deployment_file import METER_FILES_FOLDER
+from veilgrid.community.process import Context
+from veilgrid.community.settings import parties_needed
+from veilgrid.community.state import BILLING_STATUS, BILLS_COLLECTED, PERIOD_RECORDS, StateError
+from veilgrid.errors import InputError, VeilgridError
+from veilgrid.machine import Effect
+from veilgrid.tables.reader import Diagnostics, format_names
+
+_log = logging.getLogger("veilgrid.node")
+
+
+class OperatorBilling(BillingClient):
+    """The operator's part in the slots of all periods."""
+
+    idle_patiences = draft_patiences = 5
+
+    def __init__(self, context: Context, archive: BillStore) -> None:
+        super().__init__(context, archive)
+        self._substation = SubstationMeter(self.context.settings)
+        self._supplies = SupplyMonitor(context)
+        self._statuses: dict[str, RunStatus] = {}
+        self._reconciled: dict[str, int] = {}
+        self._owns_archive = False
+
+    def _advance(self, periods: list[tuple[Period, list[SlotState]]], now_s: float) -> list[Effect]:
+        if not self._take_over_archive():
+            self.wake_at(now_s + self.patience_s)
+        if not self._supplies.refresh([period for period, _ in periods]):
+            self.wake_at(now_s + self.patience_s)
+        self._substation.refresh()
+        effects = super()._advance(periods, now_s)
+        statuses = {period.label: self._status_of(period, states) for period, states in periods}
+        for label in self._statuses.keys() - statuses.keys():
+            self.status.set_failure(f"billing_{label}", "")
+            self.status.set_warning(f"billing_{label}", "")
+        if statuses != self._statuses:
+            with contextlib.suppress(StateError):  # Only the page needs it, so billing goes on.
+                self.context.state.save(BILLING_STATUS, statuses)
+                self._statuses = statuses
+        return effects
+
+    def _take_over_archive(self) -> bool:
+        """Claim the archive once after a start; return whether that has succeeded.
+
+        An earlier release let a site process store its part of a bill there. The results of such a
+        period are fetched from the parties again.
+        """
+        if self._owns_archive:
+            return True
+        try:
+            self.archive.take_over(self._on_set_aside)
+            recorded = set(self.context.state.keys(PERIOD_RECORDS))
+            self._forget({slot.label for slot in self.collected} - recorded)
+        except (VeilgridError, OSError) as error:
+            self.status.set_failure("archive", f"the bills' archive cannot be checked: {error}")
+            return False
+        self.status.set_failure("archive", "")
+        self._owns_archive = True
+        return True
+
+    def _on_set_aside(self, terms: BillingTerms, target: Path) -> None:
+        first_day = str(terms.horizon.local_time(0).date())
+        labels = sorted(slot.label for slot in self.collected if slot.label <= first_day)
+        self._forget(set(labels[-1:]))
+        _log.warning(
+            "the stored bill of %s is incomplete; it is kept as %s, and fetched again",
+            terms.period(),
+            target,
+        )
+
+    def _forget(self, labels: set[str]) -> None:
+        """Record that the results of the periods with these first days have to be collected."""
+        if forgotten := {slot for slot in self.collected if slot.label in labels}:
+            self.context.state.save(BILLS_COLLECTED, sorted(self.collected - forgotten))
+            self.collected.difference_update(forgotten)
+
+    def _draft(self, state: SlotState, closed: list[Bill]) -> Draft | None:
+        """Return the supplied readings, unless they are billed already, and the notes."""
+        job = state.job
+        if (claims := self.earlier_claims(state, closed)) is None:
+            return Draft(Claims(earlier_count=len(closed)))
+        try:
+            supply = self._supplies.of(state.slot.label, job)
+        except InputError:
+            if self.me in state.headers or not state.may_close:
+                raise
+            supply = Supply.of_invalid_files()
+        if supply is None or (self.me in state.headers and not supply.is_changed):
+            return None
+        is_enough = is_group_large_enough(job, {*state.sources, *supply.members})
+        if not (is_enough or state.may_close or claims.earlier_count):
+            return None  # Its one input to this slot is kept for files that may still come.
+        try:
+            addresses = self._addresses(job, closed, Diagnostics())
+        except (InputError, OSError):
+            addresses = {}  # The operator's copy waits for a valid table, and says so.
+        notes = {str(self.me): Note({}, supply.meters, supply.warnings)}
+        unused = tuple(w for w in supply.unused if w.where == METER_FILES_FOLDER)
+        earlier = {} if state.billed else last_totals(closed)
+        for node in dict.fromkeys(account.node for account in job.accounts.values()):
+            members = job.members_of(node)
+            notes[node] = Note(
+                {name: addresses[name] for name in (ISSUER, *members) if name in addresses},
+                {c: supply.meters[c] for c in job.connections_of(*members) if c in supply.meters},
+                unused,
+                {name: earlier[name] for name in members if name in earlier},
+            )
+        claims = replace(
+            claims, members=supply.members, spare=supply.spare, is_changed=supply.is_changed
+        )
+        return Draft(claims, supplied_series(job.terms, supply.meters), notes)
+
+    def _addresses(
+        self, job: BillJob, closed: list[Bill], diagnostics: Diagnostics
+    ) -> dict[str, Address]:
+        addresses = read_operator_addresses(self.context.settings, list(job.accounts), diagnostics)
+        return keep_recipients(addresses, closed[-1], diagnostics) if closed else addresses
+
+    def _store(self, collected: CollectedBill, closed: list[Bill]) -> None:
+        job, label, diagnostics = collected.bill.job, collected.bill.slot.label, Diagnostics()
+        self.context.state.save(PERIOD_RECORDS, PeriodRecord(job), label)
+        if not collected.is_among(closed):
+            bill = collected.make_bill(closed, self._addresses(job, closed, diagnostics))
+            self._substation.refresh()
+            reconciliation = self._substation.reconcile(bill, diagnostics)
+            remarks = (*collected.note.warnings, *diagnostics.warnings, *bill.remarks)
+            remarks += tuple(unconfirmed_feed_in(bill, collected.bill.supplied))
+            remarks += tuple(substation_warnings(reconciliation))
+            bill = dataclasses.replace(bill, reconciliation=reconciliation, remarks=remarks)
+            self.archive.add(bill, collected.supplied_meters(), is_whole=True)
+            for warning in remarks:
+                _log.warning("bill of %s: %s", job.terms.period(), warning)
+            _log.info("the bill of %s is stored", job.terms.period())
+        self._supplies.mark_billed(label, collected.note.meters)
+        self._reconciled.pop(label, None)
+
+    def _status_of(self, period: Period, states: list[SlotState]) -> RunStatus:
+        label, last_day = period.label, str(period.end - timedelta(1))
+        status = self._statuses.get(label) or RunStatus(
+            first_day=label, last_day=last_day, state="waiting"
+        )
+        try:
+            state, detail = self._progress(period, states)
+            status = self._reconcile(status, states[-1].job) if states else status
+        except (VeilgridError, OSError) as error:
+            state, detail = "failed", str(error)
+        is_running = state == status.state == "running"
+        is_stuck = is_running and self.context.clock() > status.since_s + 3 * self.window_s
+        stuck = f"the slot of the period from {label} has no result yet; see the parties' logs"
+        self.status.set_failure(
+            f"billing_{label}", detail if state == "failed" else stuck * is_stuck
+        )
+        self.status.set_warning(f"billing_{label}", detail if state == "closed" else "")
+        if (state, detail) == (status.state, status.detail):
+            return status
+        return replace(status, state=state, detail=detail, since_s=self.context.clock())
+
+    def _progress(self, period: Period, states: list[SlotState]) -> tuple[RunState, str]:
+        """Return the state of a period, and a sentence on what it waits for or what is wrong."""
+        if problem := self.problems.get(period.label):
+            return "failed", problem
+        last, due_s = states[-1] if states else None, period.due_s(len(states))
+        if last is not None and not last.is_closed:
+            if not (absent := last.absent_nodes()):
+                return "running", ""
+            when = "shortly" if last.may_close else "once three members have submitted theirs"
+            when = "within two days" if last.slot.index else when
+            is_stuck = self.context.clock() > period.due_s(0) + self.window_s and not last.may_close
+            return (
+                "failed" if is_stuck else "waiting",
+                f"The readings of {format_names(absent)} are missing. They are estimated {when}.",
+            )
+        is_overdue = self.context.clock() >= due_s
+        if (last is not None and not last.is_done) or is_overdue:
+            absent = [p for p in self.directory.parties if p not in self.context.connected()]
+            if len(self.directory.parties) - len(absent) < parties_needed(
+                self.context.settings.deployment
+            ):
+                return "waiting", f"Too few parties are connected; missing: {format_names(absent)}."
+            if last is None:  # If this fails, it does for the parties too.
+                make_bill_job(self.context.log.state, self.directory, period)
+            return "running", ""
+        if math.isinf(due_s):
+            outlook = FINAL_ADVICE.capitalize()
+        else:
+            due = datetime.fromtimestamp(due_s, ZoneInfo(period.deployment.zone))
+            noun = "next correction" if states else "bill"
+            outlook = f"The {noun} is due on {due.day} {due:%B at %H:%M}"
+        if last is None:
+            return "waiting", f"{outlook}."
+        billed = last if last.is_billed else last.billed
+        if billed is not None and billed.slot not in self.collected:
+            return "running", ""
+        cause = "; ".join(self._shortcomings(last, billed))
+        detail = f"{cause[0].upper()}{cause[1:]}. {outlook}." if cause else ""
+        return "closed" if billed or last.revision else "failed", detail
+
+    def _shortcomings(self, last: SlotState, billed: SlotState | None) -> list[str]:
+        """Return what a period's latest bill lacks, or why it has none."""
+        causes = [last.problem] if last.problem else []
+        if (supply := self._supplies.of(last.slot.label, last.job)) and supply.is_changed:
+            causes.append("the meter files have readings that are not billed yet")
+        if billed is not None and (absent := billed.absent_nodes()):
+            causes.append(f"the readings of {format_names(absent)} are estimated")
+        if billed is not None and (absent := [m for m, h in billed.claimants.items() if not h]):
+            causes.append(f"the sites of {format_names(absent)} have not stated their credits")
+        return causes
+
+    def _reconcile(self, status: RunStatus, job: BillJob) -> RunStatus:
+        """Compare a bill with substation readings that may have arrived after it was stored."""
+        if self._reconciled.get(status.first_day, 0) == self._substation.version:
+            return status
+        self._reconciled[status.first_day], diagnostics = self._substation.version, Diagnostics()
+        if not (closed := self.archive.revisions(job.terms)):
+            return status
+        reconciliation = self._substation.reconcile(closed[-1], diagnostics)
+        difference_kwh = None if reconciliation is None else reconciliation.difference / MICRO
+        if (
+            reconciliation != closed[-1].reconciliation
+            and difference_kwh != status.substation_difference_kwh
+        ):
+            for warning in substation_warnings(reconciliation):
+                _log.warning("bill of %s: %s", job.terms.period(), warning)
+        problem = (
+            str(diagnostics.warnings[0]) if diagnostics.warnings and not reconciliation else ""
+        )
+        return replace(status, substation_difference_kwh=difference_kwh, substation_problem=problem)

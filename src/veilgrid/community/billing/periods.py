@@ -1,0 +1,343 @@
+"""Billing periods, the times of their slots, and their terms as they follow from the log.
+
+The terms are the public inputs of a bill: time axis, members, prices and fees.
+"""
+
+import dataclasses
+import math
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from datetime import date, datetime, time, timedelta
+from itertools import pairwise
+from typing import Final, NamedTuple
+from zoneinfo import ZoneInfo
+
+import numpy as np
+from msgspec.structs import replace
+
+from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, Member
+from veilgrid.community.billing.bill_messages import SLOT_COUNT, Account, BillJob
+from veilgrid.community.billing.contracts import (
+    MEMBERS_FILE,
+    SHARES_FILE,
+    load_contracts,
+    with_contracts,
+)
+from veilgrid.community.daily.billing_rules import billing_rules
+from veilgrid.community.daily.calendar import horizon_on, source_intervals
+from veilgrid.community.daily.prices import PRICES, Series, day_terms, prices_of
+from veilgrid.community.directory import Directory, member_buses
+from veilgrid.community.flexibility.requests import with_credit
+from veilgrid.community.gate_closure import PlanningRun
+from veilgrid.community.log.records import Charter
+from veilgrid.community.log.view import LogState, add_days
+from veilgrid.community.settings import DeploymentFile
+from veilgrid.community.state import BILLING_RETENTION_DAYS
+from veilgrid.errors import Finding, InputError
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+from veilgrid.home.meters import HOLD_S
+from veilgrid.machine import NodeId
+from veilgrid.tables.encoding import fold_name
+from veilgrid.tables.reader import Diagnostics
+
+MISSED_DAYS_MAX: Final = 7
+"""The prices of a day are used for at most this many missed days after it."""
+_CORRECTION_DAYS: Final = {"month": (30, 90), "week": (14, 60), "day": (7, 45)}
+"""The days after a period's end on which it can be corrected."""
+_MANUAL_BILLING_ADVICE: Final = "bill it with `veilgrid bill`"
+_ESTIMATED: Final = "has estimated prices"
+_PRICE_FACTOR_MAX: Final = 100
+"""A billed price is at most this multiple of the typical day's highest, or of 1 per kWh."""
+
+
+class Period(NamedTuple):
+    """The days ``first <= day < end``, and the settings that apply to them."""
+
+    first: date
+    end: date
+    deployment: DeploymentFile
+
+    @property
+    def label(self) -> str:
+        """The name of the period in the log and in the state folder."""
+        return self.first.isoformat()
+
+    @property
+    def start_s(self) -> float:
+        """The period's start, in seconds since 1970."""
+        return datetime.combine(self.first, time(), ZoneInfo(self.deployment.zone)).timestamp()
+
+    def days(self) -> list[date]:
+        """Return the days of the period."""
+        return [self.first + timedelta(n) for n in range((self.end - self.first).days)]
+
+    def due_s(self, index: int) -> float:
+        """Return the time at which a slot opens; infinite if there is no such slot."""
+        if index >= SLOT_COUNT:
+            return math.inf
+        deployment = self.deployment
+        wait = timedelta(seconds=max(3600 * deployment.billing_wait_hours, HOLD_S))
+        days = (0, *_CORRECTION_DAYS[deployment.billing_period])[index]
+        end = datetime.combine(self.end, time(), ZoneInfo(deployment.zone))
+        return (end + max(timedelta(days), wait + timedelta(index))).timestamp()
+
+
+class _Prices(NamedTuple):
+    """A day's intervals, its buying and selling prices in currency/MWh, and any doubt."""
+
+    horizon: Horizon
+    values: Floats
+    problem: str = ""
+
+
+def period_of(deployment: DeploymentFile, day: date) -> Period:
+    """Return a day's calendar period: its month, its week from Monday, or the day itself."""
+    if deployment.billing_period == "month":
+        first = day.replace(day=1)
+        return Period(first, (first + timedelta(31)).replace(day=1), deployment)
+    if deployment.billing_period == "week":
+        monday = day - timedelta(day.weekday())
+        return Period(monday, monday + timedelta(7), deployment)
+    return Period(day, day + timedelta(1), deployment)
+
+
+def recent_periods(log: LogState, today: date) -> Iterator[Period]:
+    """Yield the periods that can still be billed, oldest first, and the present one.
+
+    A change of the billing rules or of the contracts ends a period.
+    """
+    rules = {item.start_day: _rules_of(item.charter) for item in log.charters}
+    changes = [new for old, new in pairwise(rules) if rules[old] != rules[new]]
+    starts = [date.min, *map(date.fromisoformat, changes)]
+    day = today - timedelta(BILLING_RETENTION_DAYS)
+    while day <= today:
+        first = max(start for start in starts if start <= day)
+        whole = period_of(log.charter_on(str(day)).deployment, day)
+        first, day = max(whole.first, first), min([whole.end, *(s for s in starts if s > day)])
+        deployment = log.charter_on(str(day - timedelta(1))).deployment
+        if deployment.community_price:
+            yield Period(first, day, deployment)
+
+
+def _rules_of(charter: Charter) -> object:
+    deployment, tables = charter.deployment, map(charter.files.get, (MEMBERS_FILE, SHARES_FILE))
+    try:
+        rules: object = deployment.community_price and billing_rules(deployment)
+    except InputError as error:  # Only the periods under this charter fail.
+        rules = str(error)
+    return rules, deployment.billing_period, *tables
+
+
+def first_billed_day(log: LogState, directory: Directory, today: date) -> date:
+    """Return the first day with a plan, or a later one if earlier days may have been deleted."""
+    first = min(directory.days, default=date.max)
+    founded = date.fromisoformat(log.founded_day)
+    if first < founded and (today - first).days >= BILLING_RETENTION_DAYS - 1:
+        return period_of(log.charters[0].charter.deployment, first).end
+    return min(first, founded + timedelta(1))
+
+
+def make_bill_job(
+    log: LogState, directory: Directory, period: Period, previous: BillJob | None = None
+) -> BillJob:
+    """Return the terms of a period's next slot; ``previous`` are those of the slot before.
+
+    Days before the founding of the log come from the stored daily inputs. A correction keeps the
+    terms, except for prices that have become final and for replaced parties.
+
+    Raises
+    ------
+    InputError
+        Prices are missing for more than a week, there is no member, or a table is invalid.
+    """
+    job = _with_final_prices(log, previous) if previous else _first_job(log, directory, period)
+    charter = log.charter_on(log.today)
+    keys = {NodeId(party.node): bytes.fromhex(party.verify_key) for party in charter.parties}
+    parties = list(keys)
+    if len(job.parties) == len(keys):
+        # A new party takes the place of a former one, and so its shares of the stored inputs.
+        newcomers = (party for party in keys if party not in job.parties)
+        parties = [party if party in keys else next(newcomers) for party in job.parties]
+    # A credit adds a number to each input, and the inputs of earlier slots stay in force.
+    is_fixed = previous and job.terms.flexibility_price is None
+    terms = job.terms if is_fixed else with_credit(job.terms, log)
+    terms = replace(terms, party_keys=tuple(keys[party] for party in parties))
+    return replace(job, terms=terms, parties=tuple(parties), operator=charter.operator.node)
+
+
+def _first_job(log: LogState, directory: Directory, period: Period) -> BillJob:
+    where, diagnostics = f"billing period from {period.label}", Diagnostics()
+    start = first_billed_day(log, directory, date.fromisoformat(log.today))
+    days = {day: _prices_of(log, directory, day) for day in period.days() if day >= start}
+    if not days:
+        raise InputError([Finding(where, "has no published prices", _MANUAL_BILLING_ADVICE)])
+    first, last = days[min(days)].horizon, days[max(days)].horizon
+    horizon = dataclasses.replace(
+        first, interval_count=interval_at(first, last) + last.interval_count
+    )
+    prices = np.concatenate([day.values for day in days.values()], axis=1)
+    if prices.shape[1] != horizon.interval_count or first.local_time(0).time() != time():
+        problem = "has days of different time axes, or days that do not begin at midnight"
+        raise InputError([Finding(where, problem, _MANUAL_BILLING_ADVICE)])
+    charter = log.charter_on(str(max(days)))
+    contracts = load_contracts(charter, horizon, Diagnostics())
+    spans, latest = list[tuple[Account, int, int]](), dict[str, int]()
+    for day, (axis, _, problem) in days.items():
+        if problem:
+            diagnostics.add_warning(str(day), problem)
+        end = (begin := interval_at(horizon, axis)) + axis.interval_count
+        for account in _accounts_on(log, directory, day, contracts.absent if contracts else ()):
+            row = latest.get(account.bus)
+            # Earlier releases billed a member from its first day to its last.
+            is_early = str(day) <= log.founded_day
+            if (
+                row is not None
+                and spans[row][0] == account
+                and (spans[row][2] == begin or is_early)
+            ):
+                spans[row] = account, spans[row][1], end
+            else:
+                latest[account.bus] = len(spans)
+                spans.append((account, begin, end))
+    if not spans:
+        raise InputError([Finding(where, "has no members", "see hosted_members")])
+    accounts = _by_name([account for account, _, _ in spans])
+    buy, sell = _per_kwh(prices)
+    terms = BillingTerms(
+        horizon=horizon,
+        members=tuple(Member(name, 1.0, *s[1:]) for name, s in zip(accounts, spans, strict=True)),
+        buy=buy,
+        sell=sell,
+        **billing_rules(charter.deployment),
+    )
+    is_partial = charter.deployment.partial_meter_files
+    job = BillJob(terms=terms, accounts=accounts, allows_partial_files=is_partial)
+    job = _with_admissions(log, with_contracts(charter, job, diagnostics))
+    late = tuple(str(d) for d, own in days.items() if own.problem and str(d) >= log.founded_day)
+    return replace(job, estimated_days=late, warnings=tuple(diagnostics.warnings))
+
+
+def _with_admissions(log: LogState, job: BillJob) -> BillJob:
+    """Add each member's power, and its metering point unless a contract names that meter."""
+    named, accounts = {fold_name(job.meter_name(c)) for c in job.terms.connections()}, {}
+    for name, account in job.accounts.items():
+        if member := log.members.get(account.node):
+            join = member.join
+            is_usable = len(join.buses) == 1 and fold_name(join.metering_point) not in named
+            point = join.metering_point if is_usable else ""
+            accounts[name] = replace(account, metering_point=point, power_kw=join.power_kw or None)
+    return replace(job, accounts=job.accounts | accounts)
+
+
+def _by_name(accounts: Sequence[Account]) -> dict[str, Account]:
+    """Name each account after its bus, and after its process too if the bus has changed hands."""
+    owner_counts, named = Counter(account.bus for account in accounts), dict[str, Account]()
+    for row, account in enumerate(accounts):
+        name = account.bus + f" ({account.node})" * (owner_counts[account.bus] > 1)
+        named[f"{name} {accounts[:row].count(account) + 1}" if name in named else name] = account
+    return named
+
+
+def _accounts_on(
+    log: LogState, directory: Directory, day: date, absent: Sequence[str]
+) -> list[Account]:
+    """Return a day's billed buses. The operator's own site processes also hold the vacant ones."""
+    deployment = log.deployment_on(str(day))
+    sites = [entry for entry in deployment.process if entry.role == "site"]
+    if str(day) <= log.founded_day and (earlier := [d for d in directory.days if d <= day]):
+        sites = list(directory.days[max(earlier)].sites)
+    hosted = tuple(bus for bus in deployment.hosted_members if bus not in absent)
+    deployment = replace(deployment, hosted_members=hosted)
+    return [
+        Account(s.node, bus) for s in sites for bus in member_buses(deployment, s.node, s.buses)
+    ]
+
+
+def _prices_of(log: LogState, directory: Directory, day: date) -> _Prices:
+    """Return a day's prices from the log; before that, those of its plan or of an earlier one."""
+    if str(day) >= log.founded_day:
+        prices = _logged_prices(log, day)
+        if (
+            prices.problem != _ESTIMATED
+            or day not in directory.days
+            or str(day) > add_days(log.founded_day, 1)
+        ):
+            return prices
+    earlier = max((known for known in directory.days if known <= day), default=date.min)
+    if (day - earlier).days > MISSED_DAYS_MAX:
+        problem = f"has no published prices, and neither have the {MISSED_DAYS_MAX} days before it"
+        raise InputError([Finding(str(day), problem, "bill its period with `veilgrid bill`")])
+    inputs = directory.days[earlier].inputs
+    values = np.array([inputs.buy, inputs.sell])
+    if earlier == day:
+        return _Prices(inputs.horizon, values, _ESTIMATED * any(inputs.estimated.values()))
+    horizon = horizon_on(inputs.horizon, str(day), log.charter_on(str(day)).deployment.zone)
+    problem = f"has no published prices, so the prices and members of {earlier} apply"
+    return _Prices(horizon, values[:, source_intervals(inputs.horizon, horizon)], problem)
+
+
+def _logged_prices(log: LogState, day: date) -> _Prices:
+    series = _plausible_prices(log, str(day))
+    problem = "; ".join(dict.fromkeys(warning for own in series for warning in own.warnings))
+    return _Prices(day_terms(log, str(day)).horizon, np.array([s.values for s in series]), problem)
+
+
+def _plausible_prices(log: LogState, day: str) -> list[Series]:
+    """Return a day's buying and selling prices, with typical ones in place of absurd ones.
+
+    The log's prices cannot be changed, and an absurd one would overflow every attempt at the bill.
+    """
+    terms, series = day_terms(log, day), []
+    intervals = source_intervals(terms.typical.horizon, terms.horizon)
+    typical = np.array([terms.typical.buy, terms.typical.sell])[:, intervals]
+    limit = _PRICE_FACTOR_MAX * max(np.abs(typical).max(), 1e3)
+    for quantity, fallback in zip(PRICES, typical, strict=True):
+        values, estimated, _ = prices_of(log, PlanningRun(0.0, day), quantity)
+        absurd = np.flatnonzero(is_absurd := np.abs(values) > limit).tolist()
+        warning = (
+            f"has {len(absurd)} {quantity} price(s) beyond {limit / 1e3:g} per kWh, "
+            "for which those of the typical day are billed"
+        )
+        values = np.where(is_absurd, fallback, values)
+        warnings = (_ESTIMATED,) * bool(estimated) + (warning,) * bool(absurd)
+        series.append(Series(values, (*estimated, *absurd), warnings))
+    return series
+
+
+def _with_final_prices(log: LogState, job: BillJob) -> BillJob:
+    """Replace the estimated prices of some terms by those that the log has decided since."""
+    buy, sell, final = list(job.terms.buy), list(job.terms.sell), []
+    for day in job.estimated_days:
+        start = interval_at(job.terms.horizon, day_terms(log, day).horizon)
+        series = _plausible_prices(log, day)
+        known = _per_kwh(np.array([own.values for own in series]))
+        for prices, values, own in zip((buy, sell), known, series, strict=True):
+            for interval in set(range(len(values))).difference(own.estimated):
+                prices[start + interval] = values[interval]
+        final += [] if any(own.estimated for own in series) else [day]
+    return replace(
+        job,
+        terms=replace(job.terms, buy=tuple(buy), sell=tuple(sell)),
+        estimated_days=tuple(day for day in job.estimated_days if day not in final),
+        warnings=tuple(warning for warning in job.warnings if warning.where not in final),
+    )
+
+
+def _per_kwh(prices: Floats) -> list[tuple[float, ...]]:
+    return [tuple(row) for row in (prices / 1e3).round(PRICE_DECIMALS).tolist()]
+
+
+def interval_at(horizon: Horizon, other: Horizon) -> int:
+    """Return the interval of a horizon in which another one starts."""
+    seconds = other.local_time(0).timestamp() - horizon.local_time(0).timestamp()
+    return round(seconds) // (60 * horizon.interval_minutes)
+
+
+def day_horizons(horizon: Horizon) -> dict[date, Horizon]:
+    """Return the intervals of each day of a period."""
+    first, end = (horizon.local_time(t).date() for t in (0, horizon.interval_count))
+    count = 1440 // horizon.interval_minutes
+    standard_day = dataclasses.replace(horizon, interval_count=count, time_zone="")
+    days = (first + timedelta(n) for n in range((end - first).days))
+    return {day: horizon_on(standard_day, str(day), horizon.time_zone) for day in days}

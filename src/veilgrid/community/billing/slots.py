@@ -1,0 +1,381 @@
+"""The slots of each billing period, as every process reads them from the log.
+
+1. When a slot is due, the parties vote for its terms.
+2. Sites and the operator send their inputs to the parties, and submit the header to the log with
+   the receipts of ``n - t`` parties. An honest party therefore holds each ordered input.
+3. The parties close the slot. An input stays in force for later slots until its sender replaces it
+   by one of all its billed members, so nobody can leave a member out of a correction or block one.
+4. If an input or a price has changed, the parties compute, and vote for the digest of one result.
+"""
+
+import math
+from abc import ABC, abstractmethod
+from collections.abc import Collection
+from dataclasses import dataclass
+from datetime import date
+from functools import cached_property
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from veilgrid.billing.protocol import GROUP_SIZE_MIN
+from veilgrid.community.billing.bill_messages import (
+    SLOT_COUNT,
+    BillingMessage,
+    BillJob,
+    BillSlot,
+    CertifiedInput,
+    InputHeader,
+    digest_of,
+)
+from veilgrid.community.billing.periods import Period, first_billed_day, recent_periods
+from veilgrid.community.directory import is_run_by_operator
+from veilgrid.community.log.records import Topic
+from veilgrid.community.log.view import LogState
+from veilgrid.community.process import Context, Service
+from veilgrid.machine import Effect, NodeId
+from veilgrid.signature import verify
+from veilgrid.tables.reader import format_names
+
+RECEIPT_DOMAIN: Final = "billing/1/receipt"
+NO_RESULT: Final = b""
+"""The parties' vote if too few inputs are valid."""
+SAME_TERMS: Final = b""
+"""The parties' vote if a slot has the terms of the one before."""
+OFFLINE_WAIT_S: Final = 2 * 86_400
+"""A correction stays open for at most this long while one of its `awaited_nodes` is offline."""
+_WINDOW_PATIENCES: Final = 60
+"""A slot that may close takes inputs for this many times ``patience_s``."""
+
+
+def terms_topic(slot: BillSlot) -> Topic:
+    """Return the topic that decides a slot's `BillJob`."""
+    return Topic("terms", slot.label, str(slot.index))
+
+
+def bill_topic(slot: BillSlot) -> Topic:
+    """Return the topic that orders a slot's inputs and decides the digest of its result."""
+    return Topic("bill", slot.label, str(slot.index))
+
+
+def session_of(slot: BillSlot) -> bytes:
+    """Return the session of a period's submissions, which count in its later slots too."""
+    return f"bill {slot.label}".encode()
+
+
+def is_group_large_enough(job: BillJob, members: Collection[str]) -> bool:
+    """Return whether enough members have readings.
+
+    Hosted ones cannot hide the others, and neither can several accounts of one process.
+    """
+    own = {a.node for a in job.accounts.values() if not is_run_by_operator(a.node)}
+    present = own & {job.accounts[name].node for name in members}
+    counts = (len(present), len(own)), (len(members), len(job.accounts))
+    return all(count >= min(GROUP_SIZE_MIN, total) for count, total in counts)
+
+
+def exposed_members(job: BillJob, supplied: Collection[str]) -> list[str]:
+    """Return the members whose secret readings would meet those supplied for their peers."""
+    own = [name for name, account in job.accounts.items() if not is_run_by_operator(account.node)]
+    if job.allows_partial_files or set(supplied).isdisjoint(own):
+        return []
+    return [member for member in own if member not in supplied]
+
+
+@dataclass(frozen=True, kw_only=True)
+class SlotState:
+    """A slot whose terms have been decided.
+
+    Attributes
+    ----------
+    headers
+        The input in force of each process, from this slot or an earlier one.
+    submitters
+        The processes whose submission to this slot is in the log, valid or not.
+    result
+        The digest of the result, or `NO_RESULT`; None while it is undecided.
+    tried, billed
+        The period's last earlier slot that was computed, and the last that has a result.
+    may_predate_log
+        Whether an earlier release may have billed the period.
+    is_supply_void
+        Whether the operator's readings have left an earlier slot of the unbilled period without a
+        result. The members' own readings then count for good.
+    """
+
+    slot: BillSlot
+    job: BillJob
+    headers: dict[str, InputHeader]
+    submitters: frozenset[str]
+    is_closed: bool
+    result: bytes | None
+    tried: "SlotState | None"
+    billed: "SlotState | None"
+    may_predate_log: bool
+    is_supply_void: bool
+
+    @cached_property
+    def sources(self) -> dict[str, InputHeader]:
+        """The input from which each member is billed. The others are estimated."""
+        supply, sources = self.headers.get(self.job.operator), {}
+        supplied = set(supply.claims.members if supply else ())
+        is_unused = self.is_supply_void or bool(exposed_members(self.job, supplied))
+        for name, account in self.job.accounts.items():
+            is_hosted, own = is_run_by_operator(account.node), self.headers.get(account.node)
+            if own and name in own.claims.members:
+                sources[name] = own
+            if supply and name in supplied and (is_hosted or not is_unused):
+                is_spare = is_hosted and name in supply.claims.spare and name in sources
+                sources[name] = sources[name] if is_spare else supply
+        return sources
+
+    @property
+    def supplied(self) -> tuple[str, ...]:
+        """The members that are billed from the operator's input."""
+        return tuple(name for name, h in self.sources.items() if h.node == self.job.operator)
+
+    @property
+    def voids_supply(self) -> bool:
+        """Whether `is_supply_void` holds for the next slot."""
+        if self.is_supply_void or self.result != NO_RESULT or self.billed:
+            return self.is_supply_void
+        accounts = self.job.accounts.items()
+        return all(is_run_by_operator(a.node) or name in self.supplied for name, a in accounts)
+
+    @property
+    def has_credits(self) -> bool:
+        """Whether shifted energy is paid. Only its site knows it, also for a supplied member."""
+        return self.job.terms.flexibility_price is not None
+
+    @property
+    def claimants(self) -> dict[str, InputHeader | None]:
+        """The site's input, if any, that states the shifted energy of each supplied member."""
+        names = self.supplied if self.has_credits else ()
+        return {name: self.headers.get(self.job.accounts[name].node) for name in names}
+
+    @property
+    def revision(self) -> int:
+        """The number of the period's earlier bills."""
+        if self.billed:
+            return self.billed.revision + 1
+        if not self.may_predate_log:
+            return 0
+        counts = sorted([0, *(header.claims.earlier_count for header in self.headers.values())])
+        if operator := self.headers.get(self.job.operator):
+            # Its archive is the complete one, so one member's claim does not count against it.
+            return max(operator.claims.earlier_count, counts[-2])
+        return counts[-1]
+
+    @cached_property
+    def lost(self) -> list[str]:
+        """The members that were billed from readings, but have none in force."""
+        if not self.revision:
+            return []
+        absent = [name for name in self.job.accounts if name not in self.sources]
+        if self.billed:
+            return [name for name in absent if name in self.billed.sources]
+        return [name for name in absent if not self._was_estimated(name)]
+
+    def _was_estimated(self, member: str) -> bool:
+        node = self.job.accounts[member].node
+        witnesses = map(
+            self.headers.get, (node, self.job.operator) if is_run_by_operator(node) else (node,)
+        )
+        return any(header and member in header.claims.earlier_estimates for header in witnesses)
+
+    @cached_property
+    def is_changed(self) -> bool:
+        """Whether a computation can have another result than the last one."""
+        if self.tried is None:
+            return not self.revision or any(h.claims.is_changed for h in self.sources.values())
+        old, new = (replace(state.job.terms, party_keys=()) for state in (self.tried, self))
+        has_new_claims = self.claimants != self.tried.claimants
+        return old != new or self.sources != self.tried.sources or has_new_claims
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether a first bill has the operator's input and readings of all members."""
+        if self.revision or self.job.operator not in self.submitters or self.absent_nodes():
+            return False
+        spare = self.headers[self.job.operator].claims.spare if self.supplied else ()
+        return all(
+            self.job.accounts[m].node in self.submitters
+            for m in self.supplied
+            if m in spare or self.has_credits
+        )
+
+    @property
+    def may_close(self) -> bool:
+        """False while a first bill has too few inputs. It then waits for more."""
+        return bool(self.revision or self.slot.index) or is_group_large_enough(
+            self.job, self.sources
+        )
+
+    @property
+    def is_done(self) -> bool:
+        """Whether the slot has a result, or needs none."""
+        is_skipped = bool(self.lost) or not self.is_changed
+        return self.result is not None or (self.is_closed and is_skipped)
+
+    @property
+    def is_billed(self) -> bool:
+        """Whether the slot has a result with statements."""
+        return bool(self.result)
+
+    @property
+    def problem(self) -> str:
+        """Why a finished slot has no result although one is needed; otherwise empty."""
+        if self.result == NO_RESULT:
+            return f"there is no result, as fewer than {GROUP_SIZE_MIN} members have valid readings"
+        if self.result is None and self.lost and self.is_changed:
+            return f"the correction lacks the billed readings of {format_names(self.lost)}"
+        return ""
+
+    def awaited_nodes(self) -> set[str]:
+        """Return the processes for which a correction waits if they are offline."""
+        nodes = {self.job.operator, *self.absent_nodes()} if self.slot.index else set()
+        return nodes - self.submitters
+
+    def absent_nodes(self) -> list[str]:
+        """Return the site processes of the members without readings."""
+        return sorted({a.node for name, a in self.job.accounts.items() if name not in self.sources})
+
+
+def read_slots(log: LogState, period: Period) -> list[SlotState]:
+    """Return the slots of a period that have been opened."""
+    states: list[SlotState] = []
+    for slot in (BillSlot(period.label, index) for index in range(SLOT_COUNT)):
+        if (encoded := log.decided(terms_topic(slot))) is None:
+            break
+        last, topic = states[-1] if states else None, log.topic(bill_topic(slot))
+        job = (
+            last.job
+            if last and encoded == SAME_TERMS
+            else msgspec.msgpack.decode(encoded, type=BillJob)
+        )
+        headers = dict(last.headers) if last and len(last.job.parties) == len(job.parties) else {}
+        billed = last and (last if last.is_billed else last.billed)
+        sources = billed.sources if billed else {}
+        for node, payload in topic.submissions.items():
+            needed = {name for name, source in sources.items() if source.node == node}
+            header = _certified_header(slot, job, node, payload)
+            if header and needed.issubset(header.claims.members):
+                headers[node] = header
+        state = SlotState(
+            slot=slot,
+            job=job,
+            headers=dict(sorted(headers.items())),
+            submitters=frozenset(topic.submissions),
+            is_closed=topic.is_closed,
+            result=log.decided(topic.topic),
+            tried=last and (last if last.result is not None else last.tried),
+            billed=billed,
+            is_supply_void=bool(last and last.voids_supply),
+            may_predate_log=str(period.end) <= log.founded_day,
+        )
+        states.append(state)
+    return states
+
+
+def _topic_keys(period: Period) -> list[str]:
+    slots = [BillSlot(period.label, index) for index in range(SLOT_COUNT)]
+    return [topic(slot).key for slot in slots for topic in (terms_topic, bill_topic)]
+
+
+def _certified_header(
+    slot: BillSlot, job: BillJob, node: str, payload: bytes
+) -> InputHeader | None:
+    try:
+        certified = msgspec.msgpack.decode(payload, type=CertifiedInput)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return None
+    header, digest = certified.header, digest_of(certified.header)
+    count = sum(
+        verify(key, RECEIPT_DOMAIN, digest, certified.receipts.get(party, b""))
+        for party, key in zip(job.parties, job.terms.party_keys, strict=True)
+    )
+    is_valid = (header.slot, header.node) == (slot, node) and count >= len(job.parties) - job.degree
+    return header if is_valid else None
+
+
+class BillingService(Service, ABC):
+    """The base of the three roles. It calls `_advance` only when that may have something to do."""
+
+    messages = BillingMessage
+    idle_patiences = 60
+
+    def __init__(self, context: Context) -> None:
+        self.context, self.directory, self.status = context, context.directory, context.status
+        self.me = NodeId(context.settings.node)
+        self._due_s, self._advanced_s = math.inf, -math.inf
+        self._seen: object = None
+        self._slots: dict[str, tuple[object, list[SlotState]]] = {}
+        self._recent: tuple[object, list[tuple[Period, list[str]]]] = None, []
+
+    @property
+    def patience_s(self) -> float:
+        """The time after which a message is sent again."""
+        return max(self.context.settings.deployment.timeout_s, 1.0)
+
+    @property
+    def window_s(self) -> float:
+        """The time for which a slot takes inputs."""
+        return _WINDOW_PATIENCES * self.patience_s
+
+    def due_s(self) -> float:
+        """Return the earliest time that `wake_at` has been given."""
+        return self._due_s
+
+    def wake_at(self, time_s: float) -> None:
+        """Have `_advance` called again at a time."""
+        self._due_s = min(self._due_s, time_s)
+
+    def on_wake(self) -> list[Effect]:
+        """Advance at a deadline, after news about bills or parties, and now and then."""
+        log, connected, now_s = (
+            self.context.log.state,
+            self.context.connected(),
+            self.context.clock(),
+        )
+        seen = (
+            [*log.topics_of("bill"), *log.topics_of("terms")],
+            (len(log.decisions), log.today),
+            [party in connected for party in self.directory.parties],
+        )
+        idle_end_s = min(self._due_s, self._advanced_s + self.idle_patiences * self.patience_s)
+        if seen == self._seen and self._advanced_s <= now_s < idle_end_s:
+            return []
+        self._seen = None
+        effects = self.advance()
+        self._seen = seen
+        return effects
+
+    def advance(self) -> list[Effect]:
+        """Do what is due now."""
+        log, now_s = self.context.log.state, self.context.clock()
+        self._due_s, self._advanced_s, periods = math.inf, now_s, []
+        today = date.fromisoformat(log.day_at(now_s))
+        first, known, self._slots = first_billed_day(log, self.directory, today), self._slots, {}
+        if self._recent[0] != (today, log.charters):
+            recent = [(period, _topic_keys(period)) for period in recent_periods(log, today)]
+            self._recent = (today, log.charters), recent
+        for period, keys in self._recent[1]:
+            facts = [(log.topics.get(key), log.decisions.get(key)) for key in keys]
+            old_facts, states = known.get(period.label, (None, []))
+            states = states if facts == old_facts else read_slots(log, period)
+            self._slots[period.label] = facts, states
+            if period.end > today:
+                self.wake_at(max(period.due_s(0), now_s + 1))
+            elif states or period.end > first:
+                periods.append((period, states))
+        return self._advance(periods, now_s)
+
+    def slot_state(self, slot: BillSlot) -> SlotState | None:
+        """Return what the log said about a slot at the last `advance`."""
+        _, states = self._slots.get(slot.label, (None, []))
+        return states[slot.index] if slot.index < len(states) else None
+
+    @abstractmethod
+    def _advance(self, periods: list[tuple[Period, list[SlotState]]], now_s: float) -> list[Effect]:
+        """Do this role's work on the periods that have ended, given the slots of each."""

@@ -1,0 +1,89 @@
+"""The operator's view of the grid operator's files: each period's `Supply`, and their problems."""
+
+import logging
+from collections.abc import Mapping, Sequence
+
+from veilgrid.community.billing.bill_messages import BillJob, SuppliedMeter
+from veilgrid.community.billing.meter_files import MeterFiles
+from veilgrid.community.billing.periods import Period
+from veilgrid.community.billing.supplied import Supply, plan_supply
+from veilgrid.community.log.approvals import is_vouched_for
+from veilgrid.community.process import Context
+from veilgrid.community.state import SUPPLIED_READINGS
+from veilgrid.errors import InputError
+from veilgrid.tables.reader import format_names
+
+_log = logging.getLogger("veilgrid.node")
+
+
+class SupplyMonitor:
+    """Plans the supply of each period again whenever the files change."""
+
+    def __init__(self, context: Context) -> None:
+        settings = context.settings
+        self._state = settings.state
+        self._status = context.status
+        self._community_log = context.log
+        self._files = MeterFiles(settings, settings.deployment.zone)
+        self._planned: dict[str, tuple[int, Supply | InputError]] = {}
+        self._logged_version = 0
+
+    def refresh(self, periods: Sequence[Period]) -> bool:
+        """Look at the folder and update the health check; false while a copy may be in progress.
+
+        ``periods`` are those that can be billed or corrected.
+        """
+        files = self._files
+        files.refresh()
+        if files.is_changing:
+            return False
+        labels = {period.label for period in periods}
+        self._planned = {label: entry for label, entry in self._planned.items() if label in labels}
+        supplies = (supply for _, supply in self._planned.values() if isinstance(supply, Supply))
+        unused = dict.fromkeys(str(warning) for supply in supplies for warning in supply.unused)
+        if skipped := files.skipped():
+            unused[f"these are not read as meter files: {format_names(skipped)}"] = None
+        self._status.set_failure("meter_files", "; ".join(map(str, files.errors())))
+        self._status.set_warning("meter_files", "; ".join(unused))
+        old = files.files_before(periods[0].start_s) if periods else []
+        if old and self._logged_version != files.version:
+            self._logged_version = files.version
+            _log.warning(
+                "the readings before %s in %s are too old to be billed or corrected here; "
+                "`veilgrid bill` can do that",
+                periods[0].first,
+                format_names(old),
+            )
+        return True
+
+    def of(self, label: str, job: BillJob) -> Supply | None:
+        """Return the readings of a period that come from the files; None while these change.
+
+        Raises
+        ------
+        InputError
+            A file is invalid. It may hold readings of this period, so none is supplied.
+        """
+        if (files := self._files).is_changing:
+            return None
+        if errors := files.errors():
+            raise InputError(errors)
+        if label not in self._planned or self._planned[label][0] != files.version:
+            billed = self._state.load(SUPPLIED_READINGS, dict[str, SuppliedMeter], label)
+            nodes = {account.node for account in job.accounts.values()}
+            log = self._community_log.state
+            strangers = [node for node in nodes if not is_vouched_for(log, node)]
+            try:
+                supply = plan_supply(job, files, billed or {}, strangers)
+                self._planned[label] = files.version, supply
+            except InputError as error:
+                self._planned[label] = files.version, error
+        if isinstance(result := self._planned[label][1], InputError):
+            raise InputError(result.findings)
+        return result
+
+    def mark_billed(self, label: str, meters: Mapping[str, SuppliedMeter]) -> None:
+        """Store the supplied readings of a period's latest bill."""
+        if meters:
+            self._state.save(SUPPLIED_READINGS, meters, label)
+        self._planned.pop(label, None)

@@ -1,0 +1,239 @@
+"""A party's part in flexibility: it confirms requests, and computes statements and records."""
+
+import hashlib
+import math
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+from numpy.typing import NDArray
+
+from veilgrid.community.flexibility.requests import DeliveryRecord, confirmation, record_topic
+from veilgrid.community.flexibility.slots import (
+    FlexibilityTerms,
+    PartyReports,
+    flexibility_terms,
+)
+from veilgrid.community.log.records import Report
+from veilgrid.community.process import Context, Service
+from veilgrid.community.sums.attempts import PartyContext, parse_timer
+from veilgrid.community.sums.messages import (
+    AttemptMessage,
+    FlexibilityMessage,
+    Slot,
+    SlotInput,
+    SlotResult,
+)
+from veilgrid.community.sums.plan_slot import PlanSlot
+from veilgrid.community.sums.schedule import Schedule
+from veilgrid.control.flexibility.availability import RATE_SCALE, Availability
+from veilgrid.machine import Computed, Effect, NodeId, Received, Send, TimerFired
+from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Submission
+from veilgrid.mpc.field.fields import UInt64Array
+from veilgrid.mpc.inputs.batch import ProgressCallback, no_progress, receive_batch
+from veilgrid.mpc.inputs.bit_proofs import ProofShape
+from veilgrid.mpc.inputs.layout import Integers, Layout
+from veilgrid.mpc.rounds import Round
+from veilgrid.sealed.iteration.inputs import input_shares
+from veilgrid.signature import derive_decryption_key
+from veilgrid.tables.diagnostics import format_names
+
+_INTAKE_S: Final = 20.0
+"""Once a quorum of inputs has arrived, the parties wait this long for the rest."""
+
+
+class _AgreedInputs:
+    """Presents the inputs on which the parties have agreed to the validation of a layout."""
+
+    def __init__(self, mailbox: Mailbox, layout: Layout) -> None:
+        self.mailbox, self.layout = mailbox, layout
+        self.proof_shape = ProofShape(layout.size, 0)
+        self.fallback: Integers | None = None
+        self.progress: ProgressCallback = no_progress
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        return tuple(self.mailbox.clients)
+
+    def agree_on_inputs(
+        self, mpc: Engine, flags: dict[str, str]
+    ) -> MpcCoroutine[tuple[NDArray[np.bool_], UInt64Array, UInt64Array]]:
+        yield from ()
+        flags |= {name: "missing" for name in self.names if name not in self.mailbox.received}
+        shares = np.zeros((len(self.names), self.layout.size, 2), np.uint64)
+        for row, name in enumerate(self.names):
+            if name not in flags:
+                shares[row] = input_shares(mpc, self.mailbox, name, 1).data
+        is_agreed = np.array([name not in flags for name in self.names])
+        return is_agreed, shares, np.zeros((len(self.names), 2), np.uint64)
+
+    def challenges(self, _rows: Integers) -> list[tuple[Integers, bytes]]:
+        return []  # A community's parties have an honest majority, so its inputs carry no proofs.
+
+
+class _FlexibilitySlot(PlanSlot):
+    """A slot that draws no noise, so it may be repeated on its locked inputs as a plan's may."""
+
+    def __init__(
+        self, context: PartyContext, slot: Slot, terms: FlexibilityTerms, rates: list[int]
+    ) -> None:
+        super().__init__(context, slot, terms)
+        self.terms, self._rates, self.member_count = terms, rates, 0
+
+    def on_input(self, sender: NodeId, submission: Submission) -> list[Effect]:
+        """Store an input. A statement cannot wait for the others as long as a plan does."""
+        super().on_input(sender, submission)
+        if self._ready_s < math.inf:
+            self._ready_s = min(self._ready_s, self._context.clock() + _INTAKE_S)
+        return []
+
+    def _agree_on_parameters(self, mpc: Engine) -> MpcCoroutine[list[int]]:  # noqa: ARG002
+        """Return the median of the failure rates, which lies between those of honest parties."""
+        if self.terms.request is not None:
+            return []
+        own = self._parameters or self._rates  # A locked party repeats what it has locked.
+        incoming = yield Round(np.array(own, np.uint64), label="failure rates")
+        median = np.sort([message.shared for message in incoming], axis=0)[len(incoming) // 2]
+        return list(median.clip(0, RATE_SCALE).tolist())
+
+    def _compute(self, mpc: Engine, inputs: Mailbox) -> MpcCoroutine[dict[str, Any]]:
+        terms, values = self.terms, list[float]()
+        batch = yield from receive_batch(mpc, _AgreedInputs(inputs, terms.layout), 0)
+        mpc.narrow_group(batch.clients)
+        if self._count(batch.clients) < terms.needed:
+            pass
+        elif terms.request is not None:
+            values = yield from terms.query.delivery(mpc, batch)
+        else:
+            values = yield from terms.query.firm(mpc, batch, self._parameters)
+        rejected = [name for name, flag in batch.flags.items() if flag == "invalid"]
+        return {"counted": batch.clients, "rejected": rejected, "values": values}
+
+    def _on_finished(self, outcome: dict[str, Any]) -> list[Effect]:
+        context, count = self._context, self._count(outcome["counted"])
+        values, rejected = tuple(outcome["values"]), tuple(outcome["rejected"])
+        self.result = result = SlotResult(self._slot, count, self.terms.needed, values, rejected)
+        self.member_count = len(outcome["counted"])
+        self.on_report(context.me, None)
+        others = [party for party in context.schedule.parties if party != context.me]
+        return [Send(node, result) for node in (context.operator, *others)]
+
+
+class PartyFlexibility(Service):
+    """Runs the slots of flexibility, and sees in the live signal's messages who is available."""
+
+    messages = FlexibilityMessage | SlotInput | SlotResult
+
+    def __init__(self, context: Context) -> None:
+        self._context, self._availability = context, Availability()
+        self._slots: dict[Slot, _FlexibilitySlot] = {}
+        self._fresh: dict[int, set[str]] = {}
+        self._signalled: set[int] = set()
+        self._reports = PartyReports(context)
+
+    def due_s(self) -> float:
+        """Return the time of the next attempt, or of a slot's end."""
+        now_s = self._context.clock()
+        return min((state.due_s(now_s) for state in self._slots.values()), default=math.inf)
+
+    def on_wake(self) -> list[Effect]:
+        """Start the attempts that are due, and vote on requests and records."""
+        self._confirm_requests()
+        now_s, effects = self._context.clock(), list[Effect]()
+        self._slots = {slot: state for slot, state in self._slots.items() if now_s < state.end_s}
+        for state in self._slots.values():
+            effects += state.on_tick(now_s)
+        return self._finish(effects)
+
+    def on_message(self, sender: NodeId, message: Any) -> list[Effect]:
+        """Handle a message of a slot of flexibility, or observe one of the live signal."""
+        if not isinstance(message, FlexibilityMessage):
+            self._observe(sender, message)
+            return []
+        is_party, effects = sender in self._context.directory.parties, list[Effect]()
+        match message.message:
+            case SlotInput(slot, submission) if (state := self._open(slot)) and not state.result:
+                state.on_input(sender, submission)
+                effects = state.on_tick(self._context.clock())
+            case AttemptMessage(slot, attempt, inner) if is_party and (state := self._open(slot)):
+                effects = state.on_event(attempt, Received(sender, inner))
+            case SlotResult(slot) if is_party and slot in self._slots:
+                self._slots[slot].on_report(sender, None)
+        return self._finish(effects)
+
+    def on_event(self, event: TimerFired | Computed) -> list[Effect]:
+        """Pass a timer to the attempt that has set it."""
+        if not isinstance(event, TimerFired):
+            return []
+        slot, attempt, timer = parse_timer(event.name)
+        state = self._slots.get(slot)
+        return self._finish(state.on_event(attempt, timer) if state else [])
+
+    def _confirm_requests(self) -> None:
+        log, me, now_s = self._context.log, self._context.settings.node, self._context.clock()
+        strangers = set[str]()
+        for entry in log.state.topics_of("flex"):
+            if log.state.decided(entry.topic) is not None:
+                continue
+            if (vote := confirmation(log.state, entry, now_s)) is None:
+                strangers.update(entry.submissions if entry.topic.day >= log.state.today else ())
+            elif entry.reports.get(me) != hashlib.sha256(vote).digest():
+                log.submit(Report(entry.topic, vote))
+        names = format_names(sorted(strangers))
+        problem = f"those of {names} are ignored, because the charter names other sources"
+        self._context.status.set_warning("requests", problem if strangers else "")
+
+    def _finish(self, effects: list[Effect]) -> list[Effect]:
+        """Submit the records that the log lacks, and mark messages as those of flexibility."""
+        log = self._context.log
+        for state in self._slots.values():
+            if (request := state.terms.request) and state.result and state.result.values:
+                topic = record_topic(log.state, request)
+                counts = state.member_count, len(state.terms.clients)
+                record = DeliveryRecord(request, *counts, *state.result.values)
+                if log.state.decided(topic) is None:
+                    log.submit(Report(topic, msgspec.msgpack.encode(record)))
+        return [
+            Send(effect.to, FlexibilityMessage(effect.message))
+            if isinstance(effect, Send)
+            else effect
+            for effect in effects
+        ]
+
+    def _open(self, slot: Slot) -> _FlexibilitySlot | None:
+        context, directory = self._context, self._context.directory
+        is_party = context.settings.node in directory.parties
+        if is_party and slot not in self._slots and (terms := flexibility_terms(context, slot)):
+            party = PartyContext(
+                me=context.settings.node,
+                operator=directory.operator,
+                schedule=Schedule(directory),
+                signer=context.signer,
+                decryption_key=derive_decryption_key(context.signer),
+                state=context.state,
+                clock=context.clock,
+                randomness=context.randomness,
+                status=context.status,
+            )
+            rates = self._availability.rates(list(terms.clients))
+            self._slots[slot] = _FlexibilitySlot(party, slot, terms, rates)
+        return self._slots.get(slot)
+
+    def _observe(self, sender: NodeId, message: SlotInput | SlotResult) -> None:
+        directory, deployment = self._context.directory, self._context.settings.deployment
+        if deployment.flexibility is None or message.slot.kind != "live":
+            return
+        period_s, index = deployment.signal_period_s, message.slot.index
+        present = math.floor(self._context.clock() / period_s)
+        for over in sorted(earlier for earlier in self._fresh if earlier < present - 1):
+            fresh, has_signal = self._fresh.pop(over), over in self._signalled
+            self._availability.observe(over * period_s, sorted(fresh), has_signal=has_signal)
+        self._signalled = {recent for recent in self._signalled if recent >= present - 1}
+        if abs(index - present) > 1:
+            return
+        if isinstance(message, SlotInput):
+            if directory.is_site(sender):
+                self._fresh.setdefault(index, set()).add(sender)
+            return
+        if self._reports.confirms(sender, message) and not (message.has_failed or message.shortage):
+            self._signalled.add(index)

@@ -1,0 +1,240 @@
+"""The state of the community's log, and the questions that it answers [log 1].
+
+A *position* counts the operations that have been accepted. Queries with ``at`` ignore what was
+accepted later, so that processes which read a closed topic at different times derive the same.
+"""
+
+from datetime import date, datetime, timedelta
+from zoneinfo import ZoneInfo
+
+import msgspec
+from msgspec.structs import replace
+
+from veilgrid.community.deployment_file import DeploymentFile, ProcessEntry
+from veilgrid.community.log.records import (
+    Change,
+    Charter,
+    Join,
+    Move,
+    Topic,
+    TopicKind,
+)
+
+
+class _Part(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The base of the parts of the state. None of them is ever modified in place."""
+
+
+class Enacted(_Part, frozen=True):
+    """An approved charter. The first one has an empty ``start_day``."""
+
+    charter: Charter
+    start_day: str
+    position: int
+    approvers: tuple[str, ...]
+
+
+class Membership(_Part, frozen=True):
+    """A member from ``first_day`` until the day before ``end_day``.
+
+    ``first_day`` is empty for a founder, and ``end_day`` until the member leaves. ``new_keys`` are
+    the keys that have replaced that of ``join``, each with its position. ``gaps`` are the
+    end and the next first day for each time that it has left and returned.
+    """
+
+    join: Join
+    first_day: str
+    approvers: tuple[str, ...]
+    end_day: str = ""
+    new_keys: tuple[tuple[int, str], ...] = ()
+    gaps: tuple[tuple[str, str], ...] = ()
+
+    def includes(self, day: str) -> bool:
+        """Return whether it is a member on a day."""
+        is_away = any(start <= day < end for start, end in self.gaps)
+        return self.first_day <= day and (not self.end_day or day < self.end_day) and not is_away
+
+    def entry(self, at: int | None = None) -> ProcessEntry:
+        """Return the member's site process, with its latest key."""
+        keys = [key for position, key in self.new_keys if at is None or position <= at]
+        key = keys[-1] if keys else self.join.verify_key
+        return ProcessEntry(node=self.join.node, role="site", verify_key=key, buses=self.join.buses)
+
+
+class Proposal(_Part, frozen=True):
+    """A change that waits for approvals since ``day``."""
+
+    change: Change
+    proposer: str
+    day: str
+    approvers: tuple[str, ...]
+
+
+class Decision(_Part, frozen=True):
+    """The value that t + 1 parties have reported."""
+
+    value: bytes
+    position: int
+
+
+class TopicState(_Part, frozen=True):
+    """The submissions to a topic by sender, and the parties' votes.
+
+    Attributes
+    ----------
+    closed_at
+        The position at which a quorum has closed it; None while it is open.
+    reports
+        The digest of each party's report, until the value is decided.
+    """
+
+    topic: Topic
+    submissions: dict[str, bytes] = {}
+    closers: tuple[str, ...] = ()
+    closed_at: int | None = None
+    reports: dict[str, bytes] = {}
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the submissions are final."""
+        return self.closed_at is not None
+
+
+class LogState(_Part, frozen=True):
+    """Everything that the log has established.
+
+    Attributes
+    ----------
+    founders
+        The operator and the parties of the first configuration, as name, role and key.
+    time_s
+        The latest time that the clocks of a quorum of parties have reached.
+    clocks
+        The time in each party's last operation.
+    founded_day
+        The day of the founding. Earlier days are known only from stored daily inputs.
+    planned_day
+        The last day for which a planning run or its limit has been closed.
+    proposals
+        The pending changes by their digest.
+    """
+
+    founders: tuple[tuple[str, str, str], ...]
+    position: int = 0
+    time_s: int = 0
+    clocks: dict[str, int] = {}
+    founded_day: str = ""
+    planned_day: str = ""
+    charters: tuple[Enacted, ...] = ()
+    moves: tuple[tuple[int, Move], ...] = ()
+    members: dict[str, Membership] = {}
+    proposals: dict[bytes, Proposal] = {}
+    topics: dict[str, TopicState] = {}
+    decisions: dict[str, Decision] = {}
+
+    @property
+    def is_founded(self) -> bool:
+        """Whether there is a charter. Without one, no query about a day can be answered."""
+        return bool(self.charters)
+
+    @property
+    def zone(self) -> str:
+        """The community's time zone, which never changes."""
+        return self.charters[0].charter.log_settings.zone if self.charters else "UTC"
+
+    @property
+    def rules_version(self) -> int:
+        """The version of the rules for the next operation: that of the latest approved charter."""
+        return self.charters[-1].charter.rules_version if self.charters else 1
+
+    @property
+    def today(self) -> str:
+        """The day according to the parties' clocks."""
+        return self.day_at(self.time_s)
+
+    @property
+    def next_open_day(self) -> str:
+        """The first day whose members and rules can still change."""
+        return add_days(max(self.today, self.planned_day), 1)
+
+    def day_at(self, time_s: float) -> str:
+        """Return the community's local date at a time."""
+        return datetime.fromtimestamp(time_s, ZoneInfo(self.zone)).date().isoformat()
+
+    def charter_on(self, day: str) -> Charter:
+        """Return the charter in force on a day. It is final before `next_open_day`."""
+        return next(item.charter for item in reversed(self.charters) if item.start_day <= day)
+
+    def upcoming_charters(self, day: str) -> list[Enacted]:
+        """Return the approved charters that start after a day."""
+        return [item for item in self.charters if item.start_day > day]
+
+    def members_on(self, day: str) -> list[Membership]:
+        """Return the members with their own process. They are final before `next_open_day`."""
+        return [member for member in self.members.values() if member.includes(day)]
+
+    def deployment_on(self, day: str, at: int | None = None) -> DeploymentFile:
+        """Return the settings and all processes of a day, as a membership file would list them."""
+        return replace(self.charter_on(day).deployment, process=self.processes_on(day, at))
+
+    def processes_on(self, day: str, at: int | None = None) -> tuple[ProcessEntry, ...]:
+        """Return all processes of a day. The operator's site processes hold the vacant buses."""
+        charter = self.charter_on(day)
+        members = [member.entry(at) for member in self.members_on(day)]
+        entries = [self.moved(entry, at) for entry in charter.processes]
+        hosts = [entry for entry in entries if entry.role == "site"]
+        taken = {bus for entry in members for bus in entry.buses}
+        for index, host in enumerate(hosts):
+            others = {bus for entry in hosts[1:] for bus in entry.buses}
+            buses = host.buses if index else [bus for bus in charter.buses if bus not in others]
+            vacant = tuple(bus for bus in buses if bus not in taken)
+            entries[entries.index(host)] = replace(host, buses=vacant)
+        return (*entries, *members)
+
+    def processes(self) -> dict[str, ProcessEntry]:
+        """Return the processes that may sign operations: today's, and all members ever admitted."""
+        if not self.is_founded:
+            return {
+                node: ProcessEntry(
+                    node=node, role="party" if role == "party" else "operator", verify_key=key
+                )
+                for node, role, key in self.founders
+            }
+        entries = {node: member.entry() for node, member in self.members.items()}
+        return entries | {entry.node: entry for entry in self.processes_on(self.today)}
+
+    def candidates(self) -> dict[str, ProcessEntry]:
+        """Return the processes of approved charters that start later; they may read the log."""
+        charters = [item.charter for item in self.upcoming_charters(self.today)]
+        return {entry.node: self.moved(entry) for item in charters for entry in item.processes}
+
+    def parties(self) -> tuple[str, ...]:
+        """Return the parties whose votes count today."""
+        if not self.is_founded:
+            return tuple(node for node, role, _ in self.founders if role == "party")
+        return tuple(entry.node for entry in self.charter_on(self.today).parties)
+
+    def topic(self, topic: Topic) -> TopicState:
+        """Return the state of a topic; it is empty if nobody has contributed or it is too old."""
+        return self.topics.get(topic.key) or TopicState(topic)
+
+    def topics_of(self, kind: TopicKind) -> list[TopicState]:
+        """Return the topics of a kind, in the order in which they were opened."""
+        return [state for state in self.topics.values() if state.topic.kind == kind]
+
+    def decided(self, topic: Topic, at: int | None = None) -> bytes | None:
+        """Return the value that t + 1 parties have reported, if there is one."""
+        decision = self.decisions.get(topic.key)
+        return decision.value if decision and (at is None or decision.position <= at) else None
+
+    def moved(self, entry: ProcessEntry, at: int | None = None) -> ProcessEntry:
+        """Return a process of a charter with its latest address."""
+        for position, move in reversed(self.moves):
+            if move.node == entry.node and (at is None or position <= at):
+                return replace(entry, host=move.host, port=move.port)
+        return entry
+
+
+def add_days(day: str, count: int) -> str:
+    """Return the date ``count`` days later."""
+    return (date.fromisoformat(day) + timedelta(days=count)).isoformat()

@@ -1,0 +1,75 @@
+"""Bring a community's log to the newest version of its rules [log 2].
+
+Each party approves the charter that differs from the latest one only in that version. It thus
+applies as soon as a quorum of parties runs a release that knows it, and no single party can delay
+or hasten that.
+"""
+
+import logging
+
+import msgspec
+
+from veilgrid.community.deployment_file import DeploymentFile
+from veilgrid.community.log.records import RULES_VERSION, ChangeCharter, Charter, Propose, digest
+from veilgrid.community.log.view import LogState
+from veilgrid.community.process import Context, Service
+from veilgrid.errors import Finding, InputError
+from veilgrid.machine import Effect
+from veilgrid.signature import is_usable_key
+
+_log = logging.getLogger("veilgrid.node")
+
+
+def check_supported(charter: Charter) -> None:
+    """Raise an `InputError` unless this release understands a charter and can use all its keys."""
+    findings = [
+        Finding(entry.node, "has no valid Ed25519 public key", "ask it for a new request")
+        for entry in charter.processes
+        if not is_usable_key(bytes.fromhex(entry.verify_key))
+    ]
+    advice = "upgrade veilgrid before you approve it"
+    if charter.rules_version > RULES_VERSION:
+        problem = f"has version {charter.rules_version} of the log's rules"
+        findings.append(Finding("the charter", problem, advice))
+    known = {field.encode_name for field in msgspec.structs.fields(DeploymentFile)}
+    findings += [
+        Finding("the charter", f"has the unknown setting {key[:80]!r}", advice)
+        for key in charter.later_settings
+        if key not in known
+    ]
+    try:
+        msgspec.json.decode(charter.settings, type=DeploymentFile)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        findings.append(Finding("the charter", f"has an invalid setting: {error}", advice))
+    if findings:
+        raise InputError(findings)
+
+
+def upgrade_of(state: LogState) -> ChangeCharter:
+    """Return the change that gives the latest charter the newest rules, the same on every host."""
+    latest = state.charters[-1].charter
+    return ChangeCharter(Charter.of(latest.deployment, latest.buses, latest.files), digest(latest))
+
+
+class RulesUpgrade(Service):
+    """Gives a party's approval of `upgrade_of` while the log follows older rules."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._charter_count = 0
+        self._proposal: tuple[bytes, Propose] | None = None
+
+    def on_wake(self) -> list[Effect]:
+        """Submit the approval if the log lacks it."""
+        state, me = self._context.log.state, self._context.settings.node
+        if state.rules_version >= RULES_VERSION or me not in state.parties():
+            return []
+        if self._proposal is None or self._charter_count != len(state.charters):
+            _log.info("approving version %d of the rules of the community's log", RULES_VERSION)
+            change = upgrade_of(state)
+            self._charter_count = len(state.charters)
+            self._proposal = digest(change), Propose(change)
+        key, operation = self._proposal
+        if key not in state.proposals or me not in state.proposals[key].approvers:
+            self._context.log.submit(operation)
+        return []

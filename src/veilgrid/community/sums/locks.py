@@ -1,0 +1,35 @@
+"""A party's durable record of the slots in which it has used its shares.
+
+Any two attempts have an honest party in common. A slot therefore has at most one result if all
+parties of an attempt lock it before any of them uses a share.
+"""
+
+from typing import Final
+
+from veilgrid.community.state import LAST_SLOT, StateStore
+from veilgrid.community.sums.messages import Slot
+
+_RETENTION_S: Final = 3600.0
+"""A lock outlives its slot by this time, in case the clock is set back."""
+
+
+def acquire_lock(
+    state: StateStore, slot: Slot, inputs: bytes | None, now_s: float, end_s: float
+) -> bool:
+    """Lock a slot that lasts until ``end_s``, and return whether the party may compute.
+
+    With the digest of its ``inputs``, a computation may be repeated on the same inputs. Without
+    one it may not, because it draws noise.
+
+    Raises
+    ------
+    StateError
+        The locks cannot be read or stored.
+    """
+    name = slot.run_id or str(slot.index)
+    locks = state.load(LAST_SLOT, dict[str, tuple[bytes, float]], slot.kind) or {}
+    if name in locks:
+        return locks[name][0] == inputs
+    locks = {key: lock for key, lock in locks.items() if now_s < lock[1] + _RETENTION_S}
+    state.save(LAST_SLOT, locks | {name: (inputs or b"", end_s)}, slot.kind)
+    return True

@@ -1,0 +1,122 @@
+"""The operator's part in the daily comparison: submit the grid operator's readings as shares."""
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import replace
+from typing import Final
+
+import numpy as np
+
+from veilgrid.community.directory import Directory, member_buses
+from veilgrid.community.sums.messages import Slot, SlotInput, SlotResult
+from veilgrid.community.sums.schedule import AuditTerms, Schedule
+from veilgrid.control.reliability import build_reference
+from veilgrid.control.secure_reliability import READINGS
+from veilgrid.control.secure_signal import FORECAST, FORECAST_LENGTH, FORECAST_STEP_S
+from veilgrid.control.secure_sums import INPUT_SCALE
+from veilgrid.forecast.profiles import HISTORY_DAYS
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+from veilgrid.machine import Effect, Send
+from veilgrid.mpc import submit
+from veilgrid.secret import Randomness
+from veilgrid.signature import derive_encryption_key
+
+PERIOD_S: Final = 900.0
+"""The time between two looks for new readings, and between two repetitions of a submission."""
+
+_SEND_COUNT_MAX: Final = 8
+
+ReadMeters = Callable[[Horizon, Collection[str]], Mapping[str, Floats]]
+"""Returns the net demand in kW of those named buses that have readings, with NaN for gaps."""
+
+
+class OperatorAudit:
+    """Submits the latest day that has ended and has readings, until the parties have compared it.
+
+    Attributes
+    ----------
+    due_s
+        When :meth:`on_tick` next has something to do.
+    """
+
+    def __init__(self, directory: Directory, read: ReadMeters, randomness: Randomness) -> None:
+        self._directory, self._read, self._randomness = directory, read, randomness
+        self.due_s = 0.0
+        self._day, self._messages, self._send_count = "", list[SlotInput](), 0
+
+    def on_tick(self, now_s: float) -> list[Effect]:
+        """Submit a day whose readings have arrived, or repeat the last submission."""
+        if 0.0 < self.due_s - now_s <= PERIOD_S:
+            return []
+        self.due_s, schedule = now_s + PERIOD_S, Schedule(self._directory)
+        days = [str(day) for day in sorted(self._directory.days) if str(day) > self._day]
+        slots = [Slot("audit", 0, day) for day in days]
+        open_days = [
+            (slot, terms) for slot in slots if (terms := schedule.audit_terms(slot, now_s))
+        ]
+        if open_days:
+            self._submit_latest(schedule, open_days)
+        self._send_count += 1
+        messages = self._messages if self._send_count <= _SEND_COUNT_MAX else []
+        return [Send(party, message) for message in messages for party in schedule.parties]
+
+    def on_result(self, result: SlotResult) -> None:
+        """Take a result that enough parties have reported."""
+        if result.slot == Slot("audit", 0, self._day) and not result.has_failed:
+            self._messages = []
+
+    def _submit_latest(self, schedule: Schedule, days: list[tuple[Slot, AuditTerms]]) -> None:
+        deployment, last = self._directory.settings.deployment, days[-1][1].horizon
+        past_count = round((HISTORY_DAYS + len(days)) * 24 / last.hours)
+        start = last.local_time(-past_count)
+        span = replace(
+            last, start=start.isoformat(), interval_count=past_count + last.interval_count
+        )
+        buses = {
+            node: member_buses(deployment, node, own)
+            for _, terms in days
+            for node, own in terms.buses.items()
+        }
+        net_kw = self._read(span, sorted({bus for own in buses.values() for bus in own}))
+        for slot, terms in reversed(days):
+            day, vectors = terms.horizon, {}
+            start_s, interval_s = day.local_time(0).timestamp(), 3600.0 * day.hours
+            end = round((start_s - start.timestamp()) / interval_s) + day.interval_count
+            since_s = (FORECAST_STEP_S * np.arange(FORECAST_LENGTH) - start_s) % 86_400.0
+            for node in terms.query.members:
+                if end < day.interval_count or not net_kw.keys() >= set(buses[node]):
+                    continue
+                series = np.sum([net_kw[bus][:end] for bus in buses[node]], axis=0)
+                if reference := build_reference(series, day):
+                    vectors[READINGS + node] = np.append(reference.readings, reference.tolerance)
+                    vectors[FORECAST + node] = reference.forecast[
+                        (since_s // interval_s).astype(int)
+                    ]
+            if vectors:
+                self._day, self._send_count = slot.run_id, 0
+                self._messages = self._share(schedule, slot, terms, vectors)
+                return
+
+    def _share(
+        self, schedule: Schedule, slot: Slot, terms: AuditTerms, vectors_kw: Mapping[str, Floats]
+    ) -> list[SlotInput]:
+        keys, bound = (
+            [*map(derive_encryption_key, schedule.party_keys.values())],
+            terms.query.input_bound,
+        )
+        signer, session = self._directory.settings.signer(), schedule.session(slot)
+        return [
+            SlotInput(
+                slot,
+                submit(
+                    session,
+                    client,
+                    np.rint(kw * INPUT_SCALE / 1e3).clip(-bound, bound).astype(np.int64),
+                    degree=schedule.degree,
+                    encryption_keys=keys,
+                    signer=signer,
+                    randomness=self._randomness,
+                ),
+            )
+            for client, kw in vectors_kw.items()
+        ]

@@ -1,0 +1,148 @@
+"""The sums as services of the three roles. Each restarts when the charter changes its terms."""
+
+import math
+from typing import Any
+
+from veilgrid.community.process import Context, Service
+from veilgrid.community.sums.attempts import PartyContext
+from veilgrid.community.sums.health import SumHealth
+from veilgrid.community.sums.messages import Reports, Slot, SlotResult, SumMessage
+from veilgrid.community.sums.operator_audit import OperatorAudit, ReadMeters
+from veilgrid.community.sums.party_sums import PartySums
+from veilgrid.community.sums.schedule import Schedule
+from veilgrid.community.sums.site_sums import SiteSums
+from veilgrid.home.controller import Controller
+from veilgrid.machine import Computed, Effect, NodeId, TimerFired
+from veilgrid.signature import derive_decryption_key
+
+
+class PartySumService(Service):
+    """Computes the slots, while the charter names this party."""
+
+    messages = SumMessage
+    needs_charter = False
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._start()
+
+    def due_s(self) -> float:
+        """Return the time of the next attempt, or of a slot's end."""
+        return self.sums.due_s()
+
+    def on_wake(self) -> list[Effect]:
+        """Advance the slots by the clock."""
+        if not self._schedule.is_current:
+            self._start()
+        return self.sums.on_tick()
+
+    def on_message(self, sender: NodeId, message: Any) -> list[Effect]:
+        """Handle a site's input or another party's message."""
+        if self._context.settings.node not in self._schedule.parties:
+            return []
+        return [*self.sums.on_message(sender, message), *self.sums.on_tick()]
+
+    def on_event(self, event: TimerFired | Computed) -> list[Effect]:
+        """Handle a timer of an attempt."""
+        effects = self.sums.on_timer(event.name) if isinstance(event, TimerFired) else []
+        return [*effects, *self.sums.on_tick()]
+
+    def _start(self) -> None:
+        context, self._schedule = self._context, Schedule(self._context.directory)
+        self.sums = PartySums(
+            PartyContext(
+                me=context.settings.node,
+                operator=context.directory.operator,
+                schedule=self._schedule,
+                signer=context.signer,
+                decryption_key=derive_decryption_key(context.signer),
+                state=context.state,
+                clock=context.clock,
+                randomness=context.randomness,
+                status=context.status,
+            )
+        )
+
+
+class SiteSumService(Service):
+    """Connects the controller with the parties, and keeps it under the charter in force."""
+
+    messages = SlotResult
+    needs_charter = False
+
+    def __init__(self, context: Context, controller: Controller) -> None:
+        self._context = context
+        self._start(controller)
+
+    def due_s(self) -> float:
+        """Return the start of the next live slot, or the time to repeat a plan's input."""
+        return self.sums.due_s()
+
+    def on_wake(self) -> list[Effect]:
+        """Submit the inputs that are due."""
+        context, controller = self._context, self.sums.controller
+        controller.settings = context.settings
+        if not self._schedule.is_current:
+            self._start(controller)
+        return self.sums.on_tick(context.clock(), context.connected())
+
+    def on_message(self, sender: NodeId, message: Any) -> list[Effect]:
+        """Handle a party's report."""
+        self.sums.on_result(sender, message)
+        return [] if message.slot.kind == "live" else self.on_wake()  # Envelopes follow the sums.
+
+    def _start(self, controller: Controller) -> None:
+        context, self._schedule = self._context, Schedule(self._context.directory)
+        self.sums = SiteSums(
+            context.settings.node,
+            self._schedule,
+            controller,
+            signer=context.signer,
+            randomness=context.randomness,
+            status=context.status,
+            now_s=context.clock(),
+        )
+
+
+class SumWatchService(Service):
+    """Supplies the readings of the daily audit, and tells the health check how slots have ended."""
+
+    messages = SlotResult
+    needs_charter = False
+
+    def __init__(self, context: Context, read_meters: ReadMeters) -> None:
+        self._context, self._health = context, SumHealth(context.status)
+        self._live_index = 0
+        self.audit = OperatorAudit(context.directory, read_meters, context.randomness)
+        self._start()
+
+    def due_s(self) -> float:
+        """Return the start of the next live slot if there is a signal, or the audit's deadline."""
+        next_slot_s = (self._live_index + 1) * self._schedule.period_s
+        return min(next_slot_s if self._health.is_live else math.inf, self.audit.due_s)
+
+    def on_wake(self) -> list[Effect]:
+        """Count a slot as failed if too few parties are left to report it."""
+        if not self._schedule.is_current:
+            self._start()
+        schedule, reachable = self._schedule, self._context.connected()
+        if (index := schedule.live_index(self._context.clock())) != self._live_index:
+            self._live_index = index
+            count = sum(party in reachable for party in schedule.parties)
+            if count <= schedule.degree and self._health.is_live:
+                needed = schedule.computing_count
+                cause = f"only {count} parties are connected, but {needed} are needed"
+                self._health.record(SlotResult(Slot("live", index), has_failed=True), cause)
+        return self.audit.on_tick(self._context.clock())
+
+    def on_message(self, sender: NodeId, message: Any) -> list[Effect]:
+        """Record the end of a slot."""
+        if self._reports.confirms(sender, message):
+            self._health.record(message)
+            self.audit.on_result(message)
+        return []
+
+    def _start(self) -> None:
+        self._schedule = schedule = Schedule(self._context.directory)
+        self._reports = Reports(schedule.parties, schedule.degree)
+        self._live_index = schedule.live_index(self._context.clock())

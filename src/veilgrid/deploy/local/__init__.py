@@ -1,1 +1,0 @@
-"""Plan one day with each participant in its own process on a single host."""

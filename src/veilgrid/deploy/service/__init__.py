@@ -1,1 +1,0 @@
-"""Services that run alongside day-ahead planning: forecasts, real-time control and billing."""

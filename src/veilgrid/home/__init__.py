@@ -1,0 +1,1 @@
+"""A member's home: its controller, meter history, forecasts, devices and connectors."""

@@ -1,0 +1,217 @@
+"""The connector of a site process: it keeps a session open and links it to the controller."""
+
+import contextlib
+import logging
+import math
+import threading
+from collections import deque
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final
+
+from veilgrid.community.settings import Settings
+from veilgrid.community.state import CONNECTOR_REPORT, StateError
+from veilgrid.community.status import WARNING_DELAY_S, ServiceStatus
+from veilgrid.control.site.device import DeviceMemory
+from veilgrid.errors import HandshakeFailed, SetupError, TransportError
+from veilgrid.home.connectors.connection import (
+    REPORT_INTERVAL_S,
+    CommandRecord,
+    Connection,
+    ConnectorReport,
+    load_connection,
+    load_report,
+)
+from veilgrid.home.connectors.evcc import EvccSession
+from veilgrid.home.connectors.feed import SampleFeed
+from veilgrid.home.connectors.home_assistant.session import HomeAssistantSession
+from veilgrid.home.connectors.session import NORMAL, Order, Session
+from veilgrid.home.connectors.site import ConnectedSite, Reach
+from veilgrid.home.controller import Controller
+from veilgrid.home.devices.mqtt_topics import LiveSetpoint
+
+CONNECTOR: Final = "connector"
+"""The key of the connector's problems in the health check."""
+_STEP_S, _RETRY_S = 1.0, 10.0
+_LOGIN_RETRY_S: Final = 6 * 3600.0
+"""Home Assistant can ban an address after a few failed logins."""
+_REJECTION_S: Final = 300.0
+_RECORDS_MAX: Final = 50
+_log = logging.getLogger("veilgrid.node")
+
+
+class Connector:
+    """Follows the stored connection, which may appear, change or vanish while the process runs.
+
+    Create it before the controller's first step, so that no offer precedes its limits.
+    """
+
+    def __init__(
+        self,
+        settings: Settings,
+        controller: Controller,
+        status: ServiceStatus,
+        clock: Callable[[], float],
+    ) -> None:
+        self._settings, self._controller, self._status = settings, controller, status
+        self._clock, self._sites = clock, dict[str, ConnectedSite]()
+        self._connection: Connection | None = None
+        self._session: Session | None = None
+        self._feed, self._values = SampleFeed(), dict[tuple[str, str], float]()
+        self._retry_s, self._connected_s, self._reported_s = -math.inf, clock(), -math.inf
+        self._failure, self._damage, self._rejection = "", "", ("", -math.inf)
+        self._previewed, self._reported = dict[str, Order](), tuple[object, ...]()
+        self._records = deque[CommandRecord](maxlen=_RECORDS_MAX)
+        with contextlib.suppress(StateError):
+            self._records.extend(report.commands if (report := load_report(settings)) else ())
+        has_other_link = settings.file.mqtt is not None or settings.file.http is not None
+        self._others = "power" if has_other_link else "none"
+        self._follow_connection()
+        controller.make_site = self._make_site
+
+    def run(self, stopped: threading.Event) -> None:
+        """Step until the process stops, and then return the devices to their own control."""
+        try:
+            while not stopped.is_set():
+                self.step()
+                self._status.set_failure(CONNECTOR, self._damage)
+                stopped.wait(_STEP_S)
+        finally:
+            self.close()
+
+    def step(self) -> None:
+        """Connect if necessary, pass on readings and commands, and report."""
+        self._follow_connection()
+        if (connection := self._connection) is None:
+            self._status.set_warning(CONNECTOR, "")
+            return
+        try:
+            if self._session is None and not 0.0 < self._retry_s - self._clock() <= _LOGIN_RETRY_S:
+                self._session, self._failure = self._open(connection), ""
+            if self._session is not None:
+                self._exchange(connection, self._session)
+        except (TransportError, SetupError) as error:
+            is_login = isinstance(error, HandshakeFailed)
+            self._failure, self._retry_s = str(error), self._clock() + _RETRY_S
+            if is_login:
+                self._retry_s, self._connected_s = self._clock() + _LOGIN_RETRY_S, -math.inf
+            self._drop_session()
+        self._report(connection)
+
+    def close(self) -> None:
+        """Return the devices to their own control, and disconnect."""
+        self._release()
+        if self._connection is not None:
+            self._report(self._connection)
+
+    def _release(self) -> None:
+        """End the commands and the session. If that fails, the other side's watchdog ends them."""
+        try:
+            if self._session is not None:
+                with contextlib.suppress(TransportError):
+                    self._record(self._session.command({}, self._clock()))
+        finally:
+            self._drop_session()
+
+    def _follow_connection(self) -> None:
+        try:
+            connection, self._damage = load_connection(self._settings), ""
+        except StateError as error:
+            connection, self._damage = None, f"{error}, or run `veilgrid connect remove`"
+        if connection != self._connection:
+            self._release()
+            self._connection, self._retry_s, self._failure = connection, -math.inf, ""
+            self._feed, self._previewed, self._connected_s = SampleFeed(), {}, self._clock()
+
+    def _open(self, connection: Connection) -> Session:
+        session: Session = (
+            EvccSession(connection, self._settings)
+            if connection.system == "evcc"
+            else HomeAssistantSession(connection)
+        )
+        task = "control" if connection.is_controlling else "observe"
+        _log.info("connected to %s to %s the devices", connection.name, task)
+        return session
+
+    def _drop_session(self) -> None:
+        session, self._session, self._values = self._session, None, {}
+        if session is not None:
+            session.close()
+
+    def _exchange(self, connection: Connection, session: Session) -> None:
+        self._values = session.read(self._clock())
+        now_s = self._connected_s = self._clock()
+        # The controller takes no readings before the first plan, so they must stay due.
+        site = self._sites.get(connection.bus)
+        samples = self._feed.samples(self._values, now_s) if site else []
+        problem = samples and self._controller.on_samples(connection.bus, samples)
+        if problem and abs(now_s - self._rejection[1]) > _REJECTION_S:
+            self._rejection = f"A reading {problem}. Check the sensor and its unit.", now_s
+        setpoints = self._controller.setpoints() if connection.is_controlling else {}
+        orders = {n: _order(setpoints[n]) for n in session.reachable & setpoints.keys()}
+        self._record(session.command(orders, now_s))
+        for name, setpoint in (site.preview_setpoints if site else {}).items():
+            if not (order := _order(setpoint)).is_like(self._previewed.get(name, NORMAL)):
+                self._previewed[name] = order
+                self._record([(name, str(order), False)])
+
+    def _record(self, changes: list[tuple[str, str, bool]]) -> None:
+        for device, text, was_sent in changes:
+            self._records.append(CommandRecord(self._clock(), device, text, was_sent))
+            _log.info("%s %s: %s", device, "is set to" if was_sent else "would be set to", text)
+
+    def _report(self, connection: Connection) -> None:
+        now_s, session = self._clock(), self._session
+        problems = list(session.problems) if session else [self._failure] * bool(self._failure)
+        if session and self._feed.is_grid_frozen:
+            problems.append(
+                f"The grid power has not changed for an hour, so it is ignored. Check the meter in "
+                f"{connection.name}."
+            )
+        if session and connection.bus not in self._sites:
+            problems.append("Readings are not used until the site has its first plan.")
+        if session and now_s - self._rejection[1] <= _REJECTION_S:
+            problems.append(self._rejection[0])
+        is_brief = session is None and now_s - self._connected_s <= WARNING_DELAY_S
+        self._status.set_warning(CONNECTOR, "" if is_brief else " ".join(problems))
+        summary = session is None, problems, list(self._records)
+        if summary == self._reported and abs(now_s - self._reported_s) < REPORT_INTERVAL_S:
+            return
+        self._reported, self._reported_s = summary, now_s
+        readings: dict[str, dict[str, float]] = {}
+        for (device, key), value in self._values.items():
+            readings.setdefault(device or "grid", {})[key] = round(value, 4) + 0.0
+        report = ConnectorReport(
+            time_s=now_s,
+            is_connected=session is not None,
+            readings=readings,
+            commands=tuple(self._records),
+            problems=tuple(problems),
+        )
+        with contextlib.suppress(StateError):  # The controller reports a full disk.
+            self._settings.state.save(CONNECTOR_REPORT, report)
+
+    def _make_site(
+        self, bus: str, signal_period_s: float, memory: Mapping[str, DeviceMemory]
+    ) -> ConnectedSite:
+        site = self._sites[bus] = ConnectedSite(signal_period_s, memory, partial(self._reach, bus))
+        return site
+
+    def _reach(self, bus: str) -> Reach:
+        """Return what can be commanded at a bus now. The controller's thread calls it."""
+        connection, session = self._connection, self._session
+        if connection is None or connection.bus != bus:
+            return Reach(others=self._others if self._damage else "power")
+        reachable = session.reachable if session and connection.is_controlling else set()
+        devices = connection.devices.items()
+        interfaces = {n: device.interface if n in reachable else "none" for n, device in devices}
+        if connection.is_controlling:
+            return Reach(interfaces, self._others)
+        # In Home Assistant, a member may want to see the commands before picking their entities.
+        unpicked = "none" if connection.system == "evcc" else "power"
+        preview = {n: unpicked if d.interface == "none" else d.interface for n, d in devices}
+        return Reach(interfaces, self._others, preview)
+
+
+def _order(setpoint: LiveSetpoint) -> Order:
+    return NORMAL if setpoint.command == "normal" else Order(setpoint.command, setpoint.kw)

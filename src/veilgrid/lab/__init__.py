@@ -1,0 +1,1 @@
+"""Experiments on one host: a day with a process for each participant, and CometBFT."""

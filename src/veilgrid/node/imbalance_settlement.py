@@ -1,0 +1,220 @@
+"""Imbalance settlement: price the differences between meter readings and the day-ahead plan.
+
+After a day, the owner puts ``DAY/readings_kwh.csv`` into the site's own folder. Every deviation in
+an interval has the same price, midway between the tariff's buying and selling price. Opposite
+deviations therefore cancel, although no site learns another site's readings. Each MWh of deviation
+also costs ``deviation_price``. The substation is the counterparty of every payment.
+
+These amounts are owed only in a deployment without ``community_price``. With one, members owe the
+totals of their billing statements instead, and the file says so.
+"""
+
+import json
+import logging
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+import numpy as np
+
+from veilgrid.billing.readings import raise_errors
+from veilgrid.community.daily.stored_plan import StoredSite, load_plan
+from veilgrid.community.settings import Settings
+from veilgrid.errors import Finding, InputError, VeilgridError
+from veilgrid.grid.day import Day
+from veilgrid.grid.network import Floats
+from veilgrid.home.day_files import plan_files
+from veilgrid.pki import write_private
+from veilgrid.plan.settlement import MICRO, deviation_payment
+from veilgrid.scenario.discovery import match_files
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.for_date import READINGS_FILE, is_readings_file
+from veilgrid.scenario.meters.model import MeterOptions
+from veilgrid.scenario.meters.reader import read_meters
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.tables.reader import Diagnostics, format_more_rows, merge_repeated_findings
+
+POLL_S: Final = 5.0
+_PLAUSIBLE_FACTOR: Final = 20.0
+"""A reading may be this many times the larger of 2.5 kW and the sites' highest planned power."""
+_OWED_NOTE: Final = (
+    "A site owes its payment plus its deviation_payment; a negative sum is a credit."
+)
+_ALONE_NOTE: Final = "These sites got no joint plan, so they owe nothing for deviations."
+_NOT_OWED_NOTE: Final = (
+    "These amounts at shadow prices are for information only. This community bills at its "
+    "community_price, so a member owes the total of its statement in the folder bills."
+)
+_log = logging.getLogger("veilgrid.node")
+
+
+@contextmanager
+def settling_in_background(
+    read_settings: Callable[[], Settings], folder_of: Callable[[Settings], Path]
+) -> Iterator[None]:
+    """Settle new readings every few seconds, also while the process takes part in planning."""
+    stop = threading.Event()
+
+    def poll() -> None:
+        last_error = ""
+        while True:
+            try:
+                settings = read_settings()
+                if settings.me.role != "site":
+                    return
+                for path in settle_past_days(settings, folder_of(settings)):
+                    _log.info("wrote %s", path)
+                last_error = ""
+            except (VeilgridError, OSError) as error:
+                if str(error) != last_error:
+                    _log.error("%s", error)
+                last_error = str(error)
+            if stop.wait(POLL_S):
+                return
+
+    thread = threading.Thread(target=poll, name="settlement", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        thread.join()
+
+
+def settle_past_days(settings: Settings, out: Path) -> list[Path]:
+    """Settle every day with new readings or a newer plan, and return the files written.
+
+    Raises
+    ------
+    InputError
+        The readings are invalid; it lists all errors. The other days are still settled.
+    """
+    written, errors = [], list[Finding]()
+    for day, (plan_path, data_folder) in plan_files(settings).items():
+        day_folder = settings.owner_folder / day
+        files = [path for path in day_folder.glob("[!.~]*") if is_readings_file(path.name)]
+        path = out / day / f"{settings.node}.settled.json"
+        if not files or not data_folder.is_dir():
+            continue
+        newest = max(file.stat().st_mtime for file in (*files, plan_path))
+        if path.exists() and path.stat().st_mtime >= newest:
+            continue
+        scenario = open_scenario(data_folder)
+        plan = load_plan(settings.state, plan_path.stem) or []
+        diagnostics = Diagnostics()
+        try:
+            contents = {file.name: file.read_bytes() for file in files}
+            metered = _read_meters(contents, scenario, plan, diagnostics)
+        except InputError as error:
+            errors += [replace(item, where=f"{day}/{item.where}") for item in error.findings]
+            continue
+        price = settings.deployment.deviation_price
+        result = settle_day(scenario.day(), plan, metered, scenario.network.base_mva, price)
+        result["is_owed"] = not settings.deployment.community_price
+        result["note"] = _OWED_NOTE if result["is_owed"] else _NOT_OWED_NOTE
+        if any(entry.is_alone for entry in plan):
+            result["is_owed"], result["note"] = False, _ALONE_NOTE
+        result["remarks"] = [
+            str(warning) for warning in merge_repeated_findings(diagnostics.warnings)
+        ]
+        for warning in result["remarks"]:
+            _log.warning("%s/%s", day, warning)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        write_private(path, json.dumps({"day": day, **result}, indent=1).encode() + b"\n")
+        written.append(path)
+    if errors:
+        raise InputError(errors)
+    return written
+
+
+def _read_meters(
+    files: Mapping[str, bytes],
+    scenario: Scenario,
+    plan: list[StoredSite],
+    diagnostics: Diagnostics,
+) -> dict[str, Floats]:
+    """Return the net demand in MW of the planned sites that have a column."""
+    file = match_files(files, (READINGS_FILE,), diagnostics).get(READINGS_FILE)
+    if file is None:
+        raise InputError(diagnostics.errors or [Finding(READINGS_FILE, "is missing")])
+    horizon, names = scenario.horizon, [entry.site for entry in plan]
+    powers_mw = {
+        entry.site: np.abs(
+            [
+                np.multiply(entry.solution.load_p, scenario.network.base_mva),
+                *(np.asarray(device.p_mw) for device in entry.devices),
+            ]
+        ).sum(axis=0)
+        for entry in plan
+        if entry.solution is not None
+    }
+    customers = {str(bus.name) for bus in scenario.network.buses if bus.kind == "customer"}
+    metered = [name for name, power in powers_mw.items() if name in customers or power.any()]
+    peak_kw = max([2.5, *(1000 * power.max() for power in powers_mw.values())])
+    options = MeterOptions(
+        default_unit="MW",
+        direction="net",
+        names=names,
+        required=metered,
+        only_names=True,
+        power_max_kw=_PLAUSIBLE_FACTOR * peak_kw,
+        estimates_gaps=False,
+    )
+    data = read_meters(file, options, diagnostics, horizon=horizon)
+    meters = {name: meter for name in names if (meter := data.find(name))}
+    for meter in meters.values():
+        if len(gaps := np.flatnonzero(np.isnan(meter.net_kwh))):
+            problem = "has no reading" + format_more_rows(len(gaps) - 1)
+            diagnostics.add_error(meter.location(int(gaps[0])), problem)
+    raise_errors(diagnostics)
+    return {name: meter.net_kwh / horizon.hours / 1000 for name, meter in meters.items()}
+
+
+def settle_day(
+    day: Day,
+    plan: list[StoredSite],
+    metered: dict[str, Floats],
+    base_mva: float,
+    deviation_price: float,
+) -> dict[str, Any]:
+    """Return each site's payment for its deviations, and the amount that the substation receives.
+
+    Parameters
+    ----------
+    day
+        The data that the plan was made from.
+    plan
+        The stored plan of the process's own sites.
+    metered
+        Net demand by site, (interval,), MW.
+    base_mva
+        The base of the per-unit values.
+    deviation_price
+        The penalty in currency per MWh of deviation.
+    """
+    sites = {str(site.name): site for site in day.sites}
+    substation = str(day.sites[day.network.tree.root].name)
+    hours, rows, total = day.horizon.hours, [], 0
+    for entry in plan:
+        name, solution = entry.site, entry.solution
+        if name not in metered or solution is None:
+            continue
+        planned = np.asarray(solution.load_p) - sites[name].inject_p @ np.asarray(solution.x)
+        # The substation's payment balances all others; it is not the cost of its demand.
+        payment = None if name == substation else entry.payment
+        penalty = deviation_price * base_mva * hours
+        amount = deviation_payment(day, planned, metered[name] / base_mva, payment, penalty)
+        total += amount
+        rows.append(
+            {
+                "site": name,
+                "planned_mwh": round(float(planned.sum()) * base_mva * hours, 9),
+                "metered_mwh": round(float(metered[name].sum()) * hours, 9),
+                "payment": entry.payment,
+                "deviation_payment": amount / MICRO,
+            }
+        )
+    return {"sites": rows, "substation": -total / MICRO, "deviation_price": deviation_price}

@@ -1,0 +1,652 @@
+"""The planning runs of ``veilgrid node``: one day, or the work of each gate closure [deploy 3].
+
+A *day* here is also the protocol run that plans it. The devices of a site that is excluded from a
+plan keep an earlier plan of that day, or else run uncontrolled.
+"""
+
+import gc
+import json
+import logging
+import math
+import threading
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from veilgrid.community.daily.messages import DailyInputs, Declaration, OperatorInputs, Reading
+from veilgrid.community.daily.ports import PlanRequest, PlanResult
+from veilgrid.community.daily.public_parameters import make_declaration
+from veilgrid.community.daily.sources import (
+    Quantity,
+    Source,
+    net_of_vat,
+    read_inputs_file,
+    take_reading,
+)
+from veilgrid.community.daily.store import membership_changes, run_deployment, settings_for_run
+from veilgrid.community.gate_closure import PlanningRun
+from veilgrid.community.settings import INPUTS_FILE, Settings
+from veilgrid.errors import (
+    InputError,
+    RunAborted,
+    SetupError,
+    TransportError,
+    Unreachable,
+    VeilgridError,
+)
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.lindistflow import describe_row
+from veilgrid.home.day_files import (
+    data_warnings,
+    has_joint_plan,
+    mark_infeasible,
+    snapshot_at_gate_closure,
+    store_plan,
+    store_standalone_plan,
+    tariff_warnings,
+)
+from veilgrid.masked.messages import DayClosed, DayResult, StepEnded
+from veilgrid.node.health import StatusRegistry
+from veilgrid.node.role import ProcessRole
+from veilgrid.node.role_wiring import build_process_role
+from veilgrid.node.sealed_roles import standalone_site_plans
+from veilgrid.node.serve import ServeOptions, journal_path, serve
+from veilgrid.pki import write_private
+from veilgrid.runtime.driver import EXIT_BUG, run_guarded
+from veilgrid.runtime.listener import Listener
+from veilgrid.runtime.node import until_fatal
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.scenario.scenario import Scenario
+from veilgrid.sealed.ledger.record import has_passed_power_flow
+from veilgrid.tables.diagnostics import format_names
+
+_log = logging.getLogger("veilgrid.node")
+_LIMIT_NAMES: Final = {
+    "voltage_min": "the lower voltage limit at bus",
+    "voltage_max": "the upper voltage limit at bus",
+    "rating": "the rating or limit of the branch to bus",
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunOptions:
+    """The timeouts of a process, and its output folder.
+
+    Attributes
+    ----------
+    wait_s
+        The time to wait for the peers.
+    linger_s
+        The time for which it keeps serving its peers after the run has ended.
+    keeps_serving
+        If True, it keeps serving until it is stopped.
+    out
+        The folder for plans; with None, no files are written.
+    """
+
+    wait_s: float
+    linger_s: float
+    keeps_serving: bool
+    out: Path | None
+
+
+class _EndedRun(msgspec.Struct, frozen=True):
+    """The keys of a result file that say which run has ended, and how."""
+
+    day: str
+    status: str
+    ac_check: dict[str, Any] | None = None
+    warnings: tuple[str, ...] = ()
+    left_out: dict[str, str] = {}
+
+
+@dataclass(slots=True)
+class DayRunner:
+    """One process's part in one planning run; it logs and writes the outcome.
+
+    Attributes
+    ----------
+    until_s : seconds since 1970
+        The start of the next run, at which this one is ended in any case.
+    stop, is_stopped
+        The event that requests a stop, and whether a signal has stopped the run.
+    excluded
+        The processes that take no part in this run, each with the reason.
+    result
+        The result, as ``--json`` prints it.
+    """
+
+    settings: Settings
+    options: RunOptions
+    status_registry: StatusRegistry
+    until_s: float = math.inf
+    excluded: dict[str, str] = field(default_factory=dict)
+    result: dict[str, Any] = field(default_factory=dict)
+    stop: threading.Event = field(default_factory=threading.Event)
+    listener: Listener | None = None
+    is_stopped: bool = False
+    _last_outcome: Any = None
+    _written: bytes = b""
+
+    def run(self) -> int:
+        """Plan the day with the others; return the exit code.
+
+        Raises
+        ------
+        RunAborted
+            The run has ended without a result.
+        """
+        role = build_process_role(self.settings, self.excluded)
+        if (code := self._adopt_restored_result(role.protocol.day)) is not None:
+            return code
+        ended = [False]
+
+        async def main() -> int:
+            serve_options = ServeOptions(
+                wait_s=self.options.wait_s,
+                linger_s=self.options.linger_s,
+                keeps_serving=self.options.keeps_serving,
+                until_s=self.until_s,
+                grace_s=math.inf
+                if self.settings.planning_run is None
+                else self.settings.deployment.timeout_s,
+                excluded=frozenset(self.excluded),
+                log=lambda text, is_warning: (_log.warning if is_warning else _log.info)(
+                    "%s", text
+                ),
+                on_outcome=lambda outcome: self._on_outcome(role, outcome),
+                status_registry=self.status_registry,
+                is_stopped=self.stop.is_set,
+                listener=self.listener,
+            )
+            ended[0], self.is_stopped = await serve(self.settings, role.protocol, serve_options)
+            return 0
+
+        code = run_guarded(until_fatal(main()))
+        if code:
+            return code
+        if role.protocol.is_abort(self._last_outcome):
+            raise RunAborted(
+                self._last_outcome.reason, ", ".join(self._last_outcome.culprits) or None
+            )
+        if not ended[0]:
+            _log.warning("stopped before planning had finished")
+        self._write(role, is_ended=ended[0])
+        return 0 if ended[0] and is_usable_plan(self._last_outcome) else 1
+
+    def _adopt_restored_result(self, day: str) -> int | None:
+        """Return the exit code of a daily run that has a result here but no journal; else None.
+
+        A backup has no journals. Without its journal, a process cannot decrypt the outputs of the
+        run again, so taking part once more would replace its plan by an empty one.
+        """
+        settings, folder = self.settings, self.options.out
+        if settings.planning_run is None or folder is None or journal_path(settings, day).exists():
+            return None
+        try:
+            content = (folder / f"{settings.node}.json").read_bytes()
+            stored = msgspec.json.decode(content, type=_EndedRun)
+        except (FileNotFoundError, msgspec.DecodeError):
+            return None
+        if stored.day != day:  # Another run of that day has written it.
+            return None
+        _log.info("%s has been planned before the restore, and its result stays", day)
+        self.result = json.loads(content)
+        self.status_registry.update(warnings=stored.warnings, left_out=stored.left_out)
+        self.status_registry.record_day_end(is_planned=True)
+        has_passed = stored.ac_check is None or stored.ac_check.get("passed")
+        return 0 if stored.status in ("converged", "closed") and has_passed else 1
+
+    def _on_outcome(self, role: ProcessRole, outcome: Any) -> None:
+        protocol = role.protocol
+        if isinstance(outcome, StepEnded):
+            residual = f"primal residual {outcome.primal:.1e}"
+            _log.info("step %d (%s): %s", outcome.step, outcome.kind, residual)
+        elif protocol.is_abort(outcome):
+            self._last_outcome = outcome
+            _log.error("planning has ended without a result: %s", outcome.reason)
+        elif protocol.is_result(outcome):
+            self._last_outcome = outcome
+            _log_end(outcome)
+            if reason := _infeasibility(outcome, role.buses):
+                notice = f"there is no joint plan, so each site plans alone: {reason}"
+                if (run := self.settings.planning_run) and run.replan_from:
+                    notice = f"the re-plan has failed, so any earlier joint plan stays: {reason}"
+                _log.warning("%s", notice)
+                warnings = self.status_registry.status.warnings
+                self.status_registry.update(warnings=tuple(dict.fromkeys((*warnings, notice))))
+            self._report_exclusions(role, outcome)
+            self._write(role, is_ended=True)
+
+    def _report_exclusions(self, role: ProcessRole, outcome: Any) -> None:
+        """Add the sites that the protocol excluded to those that were left out beforehand."""
+        if isinstance(outcome, DayResult):
+            excluded = dict.fromkeys(outcome.excluded, "the ledger excluded it as silent or faulty")
+        else:
+            reasons = getattr(outcome, "public", {}).get("excluded", {})
+            excluded = {role.buses[int(bus)]: reason for bus, reason in reasons.items()}
+        before = _by_site(self.settings, self.excluded)
+        for site in sorted(excluded.keys() - before.keys()):
+            _log.warning("site %s is left out of the plan: %s", site, excluded[site])
+        self.status_registry.update(left_out=excluded | before)
+
+    def _write(self, role: ProcessRole, *, is_ended: bool) -> None:
+        """Write the plan as soon as it is agreed on, and again if it has changed by the end."""
+        reason = _infeasibility(self._last_outcome, role.buses)
+        keeps_earlier_plan = bool(reason) and has_joint_plan(self.settings)
+        sites = role.read_plans() if is_ended and not keeps_earlier_plan else []
+        plans = _published(sites)
+        self.result = _result_json(self.settings, role.protocol.day, self._last_outcome, plans)
+        if reason:
+            self.result["reason"] = reason
+        self.result |= _notices(self.status_registry)
+        document = json.dumps(self.result, indent=1).encode() + b"\n"
+        if not is_ended or document == self._written:
+            return
+        # Devices follow the stored plan, and the next day starts from its end.
+        if is_usable_plan(self._last_outcome) or _status(self._last_outcome) == "iteration_limit":
+            store_plan(self.settings, [site for site in sites if "kept" in site])
+        elif reason and not keeps_earlier_plan:
+            store_standalone_plan(self.settings, sites)
+        else:
+            mark_infeasible(self.settings)
+        self._written, folder = document, self.options.out
+        if folder is None:
+            return
+        node = self.settings.node
+        for name, content in {"json": document, **role.result_files()}.items():
+            folder.mkdir(parents=True, exist_ok=True)
+            path = folder / f"{node}.{name}"
+            write_private(path, content)
+            _log.info("wrote %s", path)
+
+
+class Planner:
+    """The `PlanningPorts` of a real process: its price sources, its files and its planning runs.
+
+    Parameters
+    ----------
+    read_settings
+        Returns the settings. It is called before each piece of work, so edited files take effect.
+    options
+        The options of each run; ``keeps_serving`` is ignored.
+
+    Attributes
+    ----------
+    stop
+        The event that ends a run.
+    listener
+        The port that the process has open; with None each run opens it.
+    result
+        The result of the last run, as ``--json`` prints it.
+    """
+
+    def __init__(
+        self,
+        read_settings: Callable[[], Settings],
+        options: RunOptions,
+        status_registry: StatusRegistry,
+    ) -> None:
+        self.read_settings, self.options, self._registry = read_settings, options, status_registry
+        self.stop = threading.Event()
+        self.listener: Listener | None = None
+        self.result: dict[str, Any] = {}
+        self._logged: set[str] = set()
+        self._running_id = ""
+
+    def output_folder(self, settings: Settings) -> Path:
+        """Return the folder for result files."""
+        return self.options.out or settings.deployment_path.parent / "plans"
+
+    def fetch(
+        self, source: Source, quantity: Quantity, typical: Scenario, horizon: Horizon
+    ) -> Reading:
+        """Read a public source as the charter names it, and any other as ``inputs.toml`` does."""
+        try:
+            settings = self.read_settings()
+            folder, notes = settings.deployment_path.parent, list[str]()
+            if not source.is_public:
+                config = read_inputs_file(folder / INPUTS_FILE)
+                config, notes = net_of_vat(config, settings.deployment.vat_percent)
+                source = getattr(config, quantity)
+        except VeilgridError as error:
+            _log.error("%s", error)
+            return Reading(problem=f"the operator's {INPUTS_FILE} is invalid")
+        if not source.source:
+            return Reading(problem=f"the operator's {INPUTS_FILE} names no source")
+        try:
+            reading = take_reading(source, quantity, folder, typical, horizon)
+        except Exception:  # noqa: BLE001 - one response must not end all parties at once
+            _log.exception("the %s source has caused an unexpected error", quantity)
+            return Reading(problem="the response has caused an unexpected error")
+        if source.is_public and not source.is_well_known and not reading.values:
+            # The URL may lead into this host's own network, whose answers are not for the log.
+            self._log_once(logging.WARNING, f"the {quantity} source has failed: {reading.problem}")
+            problem = "the source has failed; the parties' own logs have the details"
+            return Reading(problem=problem, wait_s=reading.wait_s)
+        return msgspec.structs.replace(reading, notes=(*notes, *reading.notes))
+
+    def declare(
+        self, run: PlanningRun, inputs: OperatorInputs, typical: Scenario
+    ) -> Declaration | None:
+        """Take the snapshot of the member's files, and return the structure of its sites."""
+        try:
+            settings = self.read_settings()
+            deployment = run_deployment(inputs)
+            me = next(entry for entry in deployment.process if entry.node == settings.node)
+            settings = replace(settings, me=me, deployment=deployment)
+            snapshot = snapshot_at_gate_closure(settings, run, inputs, typical)
+            return make_declaration(open_scenario(snapshot.data_folder), me.buses)
+        except (VeilgridError, OSError) as error:
+            self._log_once(logging.ERROR, f"{run.name}: {error}")
+            return Declaration(()) if isinstance(error, InputError) else None
+
+    def plan(self, request: PlanRequest) -> PlanResult:
+        """Attempt a planning run, and log and show its failure."""
+        self._running_id = request.run.run_id
+        try:
+            return self._attempt(request)
+        except RunAborted as error:
+            _log.error("%s: %s", request.run.name, error)
+            self._registry.update(warnings=(*self._registry.status.warnings, str(error)))
+            return PlanResult(error.exit_code)
+        except (VeilgridError, OSError) as error:
+            _log.error("%s: %s", request.run.name, error)
+            self._registry.update(warnings=(str(error),))
+            return PlanResult(getattr(error, "exit_code", SetupError.exit_code), is_final=False)
+        finally:
+            self._running_id = ""
+            gc.unfreeze()  # Each run freezes its objects, whose cycles would otherwise pile up.
+            gc.collect()
+
+    def run_number(self) -> int:
+        """Return the key ``run`` of the membership file; 0 while that is being edited."""
+        try:
+            return self.read_settings().deployment.run
+        except VeilgridError:
+            return 0
+
+    def report_wait(self, run: PlanningRun, missing: dict[str, str]) -> None:
+        """Show for whom or what a run waits."""
+        if run.run_id == self._running_id:  # The run has outlived a restart of the log's machine.
+            return
+        if self._registry.status.day != run.name:
+            self._logged.clear()
+            self._registry.update(day=run.name, state="waiting", left_out={}, warnings=())
+        reasons = {name: f"{name}: {reason}" for name, reason in missing.items()}
+        self._registry.update(missing=reasons)
+        for reason in sorted(set(missing.values()) - self._logged):
+            self._logged.add(reason)
+            names = ", ".join(name for name in missing if missing[name] == reason)
+            _log.info("waiting for the daily inputs: %s: %s", names, reason)
+
+    def report_miss(self, run: PlanningRun) -> None:
+        """Count a run that has not ended in its time."""
+        reasons = "".join(f"; {reason}" for reason in self._registry.status.missing.values())
+        _log.error("%s was not planned%s", run.name, reasons)
+        self._registry.record_day_end(is_planned=False)
+
+    def _log_once(self, level: int, text: str) -> None:
+        if text not in self._logged:
+            self._logged.add(text)
+            _log.log(level, "%s", text)
+
+    def _attempt(self, request: PlanRequest) -> PlanResult:
+        settings, run, daily_inputs = self.read_settings(), request.run, request.daily_inputs
+        folder = self.output_folder(settings) / run.run_id
+        self._registry.update(day=run.name, state="waiting", left_out={}, missing={}, warnings=())
+        if request.has_left:
+            notice = (
+                f"{settings.node} is no longer a member; keep it running until its last statement "
+                "has arrived"
+            )
+            _log.info("%s", notice)
+            self._registry.record_absence("ended", notice)
+            return PlanResult(1)
+        if request.skip_reason:
+            notice = f"{run.name} is skipped, and the earlier plan stays: {request.skip_reason}"
+            _log.warning("%s", notice)
+            self._registry.record_absence("ended", notice)
+            self._write_result(settings, run, folder, "skipped", request.skip_reason)
+            return PlanResult()
+        if daily_inputs is None:
+            inputs, excluded, warnings = None, {}, tuple(tariff_warnings(settings, run))
+        else:
+            inputs, excluded = daily_inputs.inputs, dict(daily_inputs.excluded)
+            if all(entry.node != settings.node for entry in run_deployment(inputs).process):
+                reason = (
+                    f"it is not a participant on {run.day}; a change counts from the first day "
+                    "that was not planned yet, because a re-plan with other members would reveal "
+                    "their demand"
+                )
+                notice = f"this process is not in the plan of {run.name}: {reason}"
+                _log.info("%s", notice)
+                self._registry.record_absence("waiting", notice)
+                self._write_result(settings, run, folder, "left_out", reason)
+                return PlanResult(1)
+            notices, key_warnings = membership_changes(settings, run, inputs)
+            for notice in notices:
+                _log.info("%s: %s", run.name, notice)
+            warnings = (*inputs.warnings, *key_warnings)
+            settings = settings_for_run(settings, run, daily_inputs)
+        for warning in warnings:
+            _log.warning("%s: %s", run.name, warning)
+        self._registry.update(warnings=warnings, left_out=_by_site(settings, excluded))
+        for node, reason in excluded.items():
+            _log.warning("%s: %s is left out of the plan: %s", run.name, node, reason)
+        if settings.node in excluded:
+            self._registry.record_day_end(is_planned=False)
+            self._write_result(settings, run, folder, "left_out", excluded[settings.node])
+            return PlanResult(1)
+        settings = snapshot_at_gate_closure(settings, run, inputs, request.typical)
+        self._registry.update(warnings=(*warnings, *data_warnings(settings)))
+        if daily_inputs is not None and daily_inputs.no_joint_plan:
+            return self._plan_alone(settings, run, folder, daily_inputs)
+        return self._plan_jointly(settings, request, folder, excluded)
+
+    def _plan_jointly(
+        self, settings: Settings, request: PlanRequest, folder: Path, excluded: dict[str, str]
+    ) -> PlanResult:
+        """Take part in a run with the other processes."""
+        run, daily_inputs = request.run, request.daily_inputs
+        is_rehearsal = math.isinf(request.until_s)
+        wait_s = self.options.wait_s if is_rehearsal else max(request.until_s - time.time(), 1.0)
+        day = DayRunner(
+            settings,
+            replace(self.options, wait_s=wait_s, keeps_serving=not is_rehearsal, out=folder),
+            self._registry,
+            until_s=request.until_s,
+            excluded=excluded,
+            stop=self.stop,
+            listener=self.listener,
+        )
+        try:
+            code = day.run()
+        except RunAborted as error:
+            self._recover_from_abort(settings, run, folder, error.reason)
+            raise
+        self.result = day.result
+        if day.is_stopped:
+            self.stop.set()
+        if code == EXIT_BUG and daily_inputs is not None and not is_rehearsal:
+            # All parties have the same inputs. Their exit would stop the log, signals and bills.
+            raise SetupError("planning has met a bug; trying again")
+        return PlanResult(code, code not in (SetupError.exit_code, TransportError.exit_code))
+
+    def _recover_from_abort(
+        self, settings: Settings, run: PlanningRun, folder: Path, reason: str
+    ) -> None:
+        """Let the sites of a sealed day plan alone, and write the result of the aborted run."""
+        sites = []
+        try:
+            is_sealed_site = settings.me.role == "site" and settings.deployment.scheme == "sealed"
+            if is_sealed_site and not has_joint_plan(settings):
+                plans = standalone_site_plans(settings)
+                store_standalone_plan(settings, plans)
+                sites = plans
+        except (VeilgridError, OSError) as error:  # This must not hide the abort.
+            _log.error("%s: the sites cannot plan alone: %s", run.name, error)
+        if sites or not (folder / f"{settings.node}.json").exists():  # Keep an earlier result.
+            self._write_result(settings, run, folder, "aborted", reason, sites)
+
+    def _plan_alone(
+        self, settings: Settings, run: PlanningRun, folder: Path, daily_inputs: DailyInputs
+    ) -> PlanResult:
+        """Plan each site of this process against the tariff, without the others."""
+        notice = f"there is no joint plan, so each site plans alone: {daily_inputs.no_joint_plan}"
+        _log.warning("%s: %s", run.name, notice)
+        self._registry.update(warnings=(*self._registry.status.warnings, notice))
+        sites = standalone_site_plans(settings) if settings.me.role == "site" else []
+        store_standalone_plan(settings, sites)
+        self._registry.record_day_end(is_planned=not daily_inputs.is_reused)
+        self._write_result(settings, run, folder, "alone", daily_inputs.no_joint_plan, sites)
+        return PlanResult(Unreachable.exit_code if daily_inputs.is_reused else 0)
+
+    def _write_result(
+        self,
+        settings: Settings,
+        run: PlanningRun,
+        folder: Path,
+        status: str,
+        reason: str,
+        sites: Sequence[dict[str, Any]] = (),
+    ) -> None:
+        """Write a result file that gives the reason why this process has no joint plan."""
+        identity = {"node": settings.me.node, "role": settings.me.role, "day": run.name}
+        self.result = {**identity, "status": status, "reason": reason, "sites": _published(sites)}
+        self.result |= _notices(self._registry)
+        path = folder / f"{settings.node}.json"
+        try:
+            folder.mkdir(parents=True, exist_ok=True)
+            write_private(path, json.dumps(self.result, indent=1).encode() + b"\n")
+        except OSError as error:
+            _log.error("%s cannot be written (%s)", path, error.strerror)
+
+
+def _published(sites: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Remove the key ``kept``: the solution vector, which only re-planning and control need."""
+    return [{key: value for key, value in site.items() if key != "kept"} for site in sites]
+
+
+def _by_site(settings: Settings, excluded_nodes: dict[str, str]) -> dict[str, str]:
+    """Return the reason for each bus of the processes that are left out."""
+    entries = [entry for entry in settings.deployment.process if entry.node in excluded_nodes]
+    return {
+        bus: f"{entry.node}: {excluded_nodes[entry.node]}"
+        for entry in entries
+        for bus in entry.buses
+    }
+
+
+def _notices(status_registry: StatusRegistry) -> dict[str, Any]:
+    return {
+        "warnings": list(status_registry.status.warnings),
+        "left_out": dict(status_registry.status.left_out),
+    }
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SealedVerdict:
+    """The public outputs of a sealed day that decide whether its plan is carried out.
+
+    Attributes
+    ----------
+    status
+        How the day ended; None if the outcome does not say.
+    certificate
+        The results of the final checks of feasibility and optimality; None if there are none.
+    """
+
+    status: str | None = None
+    certificate: Mapping[str, Any] | None = None
+
+    @classmethod
+    def of(cls, outcome: Any) -> "SealedVerdict":
+        """Read the outcome of any role. In a masked day, only the operator learns more."""
+        if isinstance(outcome, DayClosed):
+            return cls(status="closed")
+        public = getattr(outcome, "public", {})
+        return cls(status=public.get("status"), certificate=public.get("certificate") or None)
+
+    @property
+    def fails_ac_check(self) -> bool:
+        """True if there is a plan, and the AC power flow has not confirmed it."""
+        certificate = self.certificate
+        return certificate is not None and not has_passed_power_flow(
+            certificate.get("electrical", {})
+        )
+
+    @property
+    def is_usable(self) -> bool:
+        """True for a certified plan. A ledger reports ``closed`` only after checking that."""
+        is_certified = self.status == "converged" and self.certificate is not None
+        return (is_certified or self.status == "closed") and not self.fails_ac_check
+
+
+def is_usable_plan(outcome: Any) -> bool:
+    """Return whether a day ended with a plan that can be carried out."""
+    if isinstance(outcome, DayResult):
+        return outcome.status == "converged" and outcome.is_ac_passed
+    return SealedVerdict.of(outcome).is_usable
+
+
+def _status(outcome: Any) -> str:
+    """Return the public status of a sealed day."""
+    return "stopped" if outcome is None else SealedVerdict.of(outcome).status or "unknown"
+
+
+def _infeasibility(outcome: Any, buses: Sequence[str]) -> str:
+    """Return why a sealed day has no joint plan; empty unless the day is infeasible."""
+    if _status(outcome) != "infeasible":
+        return ""
+    if reason := outcome.public.get("reason"):  # Too few members are left for a joint plan.
+        return str(reason)
+    intervals: dict[str, set[int]] = {}
+    for row, interval, _ in outcome.public.get("unmet", ()):
+        kind, bus = describe_row(int(row), len(buses))
+        intervals.setdefault(f"{_LIMIT_NAMES[kind]} {buses[bus]}", set()).add(int(interval))
+    limits = [
+        f"{limit} in {len(own)} interval{'s' * (len(own) > 1)} (the first is interval {min(own)})"
+        for limit, own in intervals.items()
+    ]
+    return f"no plan meets {format_names(limits) if limits else 'the limits of the network'}"
+
+
+def _result_json(
+    settings: Settings, day: str, outcome: Any, plan: list[dict[str, Any]]
+) -> dict[str, Any]:
+    identity = {"node": settings.me.node, "role": settings.me.role, "day": day}
+    if isinstance(outcome, DayResult):
+        return {**identity, **outcome.as_json(), **({"sites": plan} if plan else {})}
+    public = getattr(outcome, "public", {})
+    details = {"unrecorded": public["unrecorded"]} if "unrecorded" in public else {}
+    certificate = public.get("certificate") or {}
+    if "gap" in certificate:
+        details["certificate"] = {key: certificate[key] for key in ("cost", "gap")}
+    if electrical := certificate.get("electrical"):
+        extremes = {key: electrical.get(key) for key in ("vm_min_pu", "vm_max_pu", "loading_max")}
+        details["ac_check"] = {"passed": has_passed_power_flow(electrical), **extremes}
+    status = "alone" if "reason" in public else _status(outcome)
+    return {**identity, "status": status, "sites": plan, **details}
+
+
+def _log_end(outcome: Any) -> None:
+    if isinstance(outcome, DayResult):
+        status, count = outcome.status, outcome.iterations
+        if outcome.cost is None:
+            _log.info("planning has finished: %s, %d iterations", status, count)
+        else:
+            _log.info("%s: cost %s, %d iterations", status, f"{outcome.cost:,.2f}", count)
+        return
+    public_cost = (getattr(outcome, "public", {}).get("certificate") or {}).get("cost")
+    cost = "" if public_cost is None else f", total cost {public_cost:,.2f}"
+    _log.info("planning has finished: %s%s", _status(outcome), cost)
+    absent = getattr(outcome, "public", {}).get("unrecorded")
+    if absent:
+        _log.warning("the ledger has no record of %s", ", ".join(absent))
+    if SealedVerdict.of(outcome).fails_ac_check:
+        _log.error("the plan fails the AC power flow and must not be carried out")

@@ -1,0 +1,87 @@
+"""Build each role of the ``masked`` scheme from the files of a deployment [deploy 3].
+
+In this scheme, sites send randomly transformed ADMM subproblems to untrusted workers, and the
+validators of a ledger verify the solutions.
+"""
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import msgspec
+
+from veilgrid.admin.attested_roles import with_attestation
+from veilgrid.community.settings import Settings
+from veilgrid.coordination.baselines import fix_run_time_and_conditional_decisions
+from veilgrid.grid.day import Day
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.ledger.day.client import bus_of, client_of
+from veilgrid.machine import Machine
+from veilgrid.masked import messages
+from veilgrid.masked.assembly import TIMEOUTS, build_role, needs_evidence, role_arguments
+from veilgrid.masked.messages import DayClosed, DayResult
+from veilgrid.node.role import (
+    ProcessRole,
+    attestation_provider,
+    check_membership,
+    ledger_membership,
+    site_plan_json,
+    with_ordering_engine,
+)
+from veilgrid.node.serve import ProtocolSpec
+from veilgrid.secret import SystemRandomness
+
+ROLES: Final = frozenset({"operator", "site", "validator", "worker"})
+
+
+def build_masked_role(settings: Settings, day: Day, base_mva: float) -> ProcessRole:
+    """Return the protocol and the result readers of this process for one day."""
+    day = fix_run_time_and_conditional_decisions(day)
+    buses, limits = [str(site.name) for site in day.sites], Limits.of(day.network)
+    check_membership(settings, buses, ROLES, is_flexible=bool(day.flexible))
+    membership = ledger_membership(settings, day.name, buses, day.flexible)
+    membership = msgspec.structs.replace(membership, timeouts=TIMEOUTS)
+    me, signer = settings.node, settings.signer()
+    machines: list[Machine] = []
+
+    def build(records: Sequence[Any]) -> Machine:
+        arguments = role_arguments(me, day, limits, membership)
+        machine = build_role(me, arguments, records, signer, SystemRandomness(), verify_keys={})
+        if needs_evidence(me, membership):
+            machine = with_attestation(
+                machine, me, membership, attestation_provider(settings), settings.policy_path
+            )
+        machines.append(machine)
+        return machine
+
+    protocol = ProtocolSpec(
+        day=membership.day,
+        messages=messages.MESSAGES,
+        records=messages.RECORDS,
+        build=build,
+        peer_roles=ROLES,
+        quorum=("validator", membership.genesis.quorum),
+        required_roles=frozenset(),
+        is_result=lambda outcome: isinstance(outcome, DayResult | DayClosed),
+    )
+    if settings.me.role != "site":
+        return ProcessRole(with_ordering_engine(protocol, settings, membership))
+    return ProcessRole(protocol, read_plans=lambda: _site_plans(machines[-1], base_mva))
+
+
+def _site_plans(machine: Any, base_mva: float) -> list[dict[str, Any]]:
+    """Read the plans of a process's sites from their local agents (the *edge devices*)."""
+    view = machine.ledger.view
+    payments = dict(view.settlement.payments) if view.settlement is not None else {}
+    plans = []
+    for bus in [bus_of(name) for name in machine.devices]:
+        device = machine.devices[client_of(bus)]
+        follows_fallback = client_of(bus) in view.excluded or device.edge is None
+        x = device.site.uncontrolled if follows_fallback else device.setpoints
+        amount = payments.get(client_of(bus))
+        payment = None if amount is None else amount / 1e6
+        plans.append(
+            site_plan_json(
+                device.site, x, base_mva, payment=payment, cost_alone=device.standalone_cost
+            )
+        )
+    return plans

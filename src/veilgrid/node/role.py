@@ -1,0 +1,217 @@
+"""Membership checks, day names and site plans, which all coordination schemes share [deploy 3].
+
+A *day* here is also the protocol run that plans it, and a *sealed* day is planned under MPC. A
+bus's *edge device* is the local agent that plans the load
+and devices there, which make up a *site*.
+"""
+
+import hashlib
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+import numpy as np
+
+from veilgrid.attest.evidence import Provider
+from veilgrid.community.settings import SCHEMES, ProcessEntry, Settings
+from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.grid.network import Floats
+from veilgrid.grid.site import Site
+from veilgrid.ledger.day.client import LedgerMembership
+from veilgrid.node.serve import ProtocolSpec
+from veilgrid.plan import schemes
+
+SEALED_ROLES: Final = frozenset({"operator", "party", "site", "validator"})
+
+
+@dataclass(slots=True)
+class ProcessRole:
+    """The protocol that a process runs on one day, and the results that its owner may read.
+
+    Attributes
+    ----------
+    read_plans
+        Returns the set-points, payment and cost of each site that the process may know.
+    result_files
+        Returns further result files, by the suffix of their names.
+    buses
+        The names of all buses in the network's order, to name the sites that a sealed day excludes.
+    """
+
+    protocol: ProtocolSpec
+    read_plans: Callable[[], list[dict[str, Any]]] = list
+    result_files: Callable[[], dict[str, bytes]] = dict
+    buses: Sequence[str] = ()
+
+
+def check_membership(
+    settings: Settings, names: Sequence[str], roles: frozenset[str], *, is_flexible: bool
+) -> None:
+    """Reject a ``deployment.toml`` that does not match the day's buses, and unused roles.
+
+    Raises
+    ------
+    InputError
+        The membership does not match; the error lists every mismatch.
+    SetupError
+        The scheme does not use the role of this process.
+    """
+    findings = list(_membership_errors(settings, names))
+    if not is_flexible:
+        problem = "has no flexible devices"
+        findings.append(Finding(settings.deployment.scenario, problem, "there is nothing to plan"))
+    if findings:
+        raise InputError(findings)
+    scheme, role = settings.deployment.scheme, settings.me.role
+    if role not in roles:
+        raise SetupError(
+            f"a {scheme} day does not use a process of role {role}: "
+            f"it is run by processes of role {', '.join(sorted(roles))}"
+        )
+
+
+def _membership_errors(settings: Settings, names: Sequence[str]) -> Iterator[Finding]:
+    where, deployment = str(settings.deployment_path), settings.deployment
+    if deployment.scheme not in SCHEMES:
+        problem = f"is {deployment.scheme!r}"
+        yield Finding(f"{where}, key scheme", problem, f"one of {', '.join(SCHEMES)}")
+    owned = {bus for entry in deployment.process for bus in entry.buses}
+    for bus in sorted(owned - set(names)):
+        problem = f"bus {bus} is not in scenario {deployment.scenario}"
+        yield Finding(f"{where}, key buses", problem, "run `veilgrid init` again")
+    for bus in [name for name in names if name not in owned]:
+        problem = f"no process runs the edge device of bus {bus}"
+        yield Finding(f"{where}, key buses", problem, "add it with `veilgrid key new --role site`")
+    present_roles = {str(entry.role) for entry in deployment.process}
+    scheme = schemes.SCHEMES.get(deployment.scheme)
+    for role in scheme.required_roles if scheme else ():
+        if role not in present_roles:
+            problem = f"no process of role {role}, which a {deployment.scheme} day needs"
+            yield Finding(where, problem, "run `veilgrid init` again")
+
+
+def nodes_with_role(settings: Settings, role: str) -> tuple[str, ...]:
+    """Return the names of the processes of a role, in the order of ``deployment.toml``."""
+    return tuple(entry.node for entry in settings.deployment.process if entry.role == role)
+
+
+def node_by_bus(settings: Settings) -> dict[str, str]:
+    """Return the name of the process that runs the edge device of each bus."""
+    return {bus: entry.node for entry in settings.deployment.process for bus in entry.buses}
+
+
+def _verify_key(entry: ProcessEntry) -> bytes:
+    return bytes.fromhex(entry.verify_key)
+
+
+def ledger_membership(
+    settings: Settings, name: str, buses: Sequence[str], flexible: Sequence[int]
+) -> LedgerMembership:
+    """Return the membership of a day's ledger, which is the same in every process's files.
+
+    ``flexible`` holds the indices of the buses with flexible devices.
+    """
+    return LedgerMembership(
+        day=run_name(settings, name),
+        operator=next(iter(nodes_with_role(settings, "operator")), ""),
+        validators=nodes_with_role(settings, "validator"),
+        workers=nodes_with_role(settings, "worker"),
+        buses=tuple(buses),
+        flexible=tuple(flexible),
+        process_by_bus=node_by_bus(settings),
+        keys={entry.node: _verify_key(entry) for entry in settings.deployment.process},
+        is_attested=settings.deployment.attested,
+        uses_cometbft=settings.deployment.ledger == "cometbft",
+    )
+
+
+def with_ordering_engine(
+    protocol: ProtocolSpec, settings: Settings, membership: LedgerMembership
+) -> ProtocolSpec:
+    """Add CometBFT to a validator's protocol if the deployment's ledger runs on it.
+
+    Raises
+    ------
+    SetupError
+        CometBFT or the Python packages for its interface are not installed.
+    """
+    if not membership.uses_cometbft or settings.me.role != "validator":
+        return protocol
+    try:
+        from veilgrid.node.cometbft_validator import with_cometbft
+    except ImportError:
+        raise SetupError("a ledger on CometBFT needs the extra veilgrid[cometbft]") from None
+    return with_cometbft(protocol, settings, membership)
+
+
+def attestation_provider(settings: Settings) -> Provider:
+    """Return the provider of this process's attestation evidence.
+
+    Raises
+    ------
+    SetupError
+        The deployment requires evidence, but no provider is configured.
+    """
+    provider = settings.hardware_provider() or settings.software_provider()
+    if provider is None:
+        raise SetupError(
+            f"{settings.deployment_path} says attested = true, but {settings.path} names no "
+            "software_root and has no [hardware] table; see `veilgrid help attestation`, section 9"
+        )
+    return provider
+
+
+def site_plan_json(
+    site: Site,
+    x: Floats | None,
+    base_mva: float,
+    *,
+    payment: float | None,
+    cost_alone: float | None,
+) -> dict[str, Any]:
+    """Return one site's plan as a JSON object; ``x`` (variable,) is None if it is not known.
+
+    ``cost_alone`` is the site's cost without coordination. The key ``kept`` is internal. It holds
+    the solution vector and the load, which the process needs to plan the rest of the day again.
+    """
+    plan: dict[str, Any] = {
+        "site": str(site.name),
+        "payment": None if payment is None else round(payment, 6),
+        "cost": None if x is None else site.cost(x),
+        "cost_alone": cost_alone,
+        "devices": [],
+    }
+    if x is None:
+        return plan
+    arrays = {"x": np.asarray(x), "load_p": site.load_p, "load_q": site.load_q}
+    plan["kept"] = {name: values.tolist() for name, values in arrays.items()}
+    count = site.interval_count
+    for name in dict.fromkeys(span.device for span in site.spans):
+        spans = [span for span in site.spans if span.device == name]
+        columns = slice(spans[0].start, spans[-1].start + count)
+        power = np.asarray(site.inject_p[:, columns] @ x[columns]) * base_mva
+        device = {
+            "device": name,
+            "kind": spans[0].kind,
+            "p_mw": [round(float(p), 9) for p in power],
+        }
+        for span in spans:
+            if span.group == "energy":
+                energy = x[span.start : span.start + count] * base_mva
+                device["energy_mwh"] = [round(float(e), 9) for e in energy]
+        plan["devices"].append(device)
+    return plan
+
+
+def run_name(settings: Settings, name: str) -> str:
+    """Return the name of this run of a day."""
+    run = settings.deployment.run
+    if settings.planning_run is not None:
+        name = f"{name} on {settings.planning_run.name}"
+    return name if run == 1 else f"{name} run {run}"
+
+
+def session_name(settings: Settings, name: str) -> bytes:
+    """Return a session name that binds the day to the contents of ``deployment.toml``."""
+    digest = hashlib.sha256(settings.deployment_path.read_bytes()).hexdigest()
+    return f"{run_name(settings, name)} {digest}".encode()

@@ -1,0 +1,37 @@
+"""Build a process's role for one day, according to the coordination scheme of its deployment.
+
+The scheme ``sealed`` plans under MPC. The scheme ``masked`` outsources randomly transformed
+subproblems to untrusted workers.
+"""
+
+from collections.abc import Collection
+
+from veilgrid.community.settings import Settings
+from veilgrid.node.intraday_replan import fix_elapsed_intervals
+from veilgrid.node.masked_roles import build_masked_role
+from veilgrid.node.neighbour_roles import build_neighbour_role
+from veilgrid.node.role import ProcessRole
+from veilgrid.node.sealed_roles import build_sealed_role
+from veilgrid.plan.schemes import uses_mpc
+from veilgrid.scenario.folders import open_scenario
+
+
+def build_process_role(settings: Settings, excluded: Collection[str] = ()) -> ProcessRole:
+    """Read the inputs that the process may see, and return its role for the day.
+
+    Raises
+    ------
+    InputError
+        The scenario is invalid or does not match ``deployment.toml``.
+    SetupError
+        The scheme of the deployment does not use this role, or a file cannot be read.
+    """
+    if uses_mpc(settings.deployment.scheme):
+        return build_sealed_role(settings, excluded)
+    if settings.deployment.coordination:
+        return build_neighbour_role(settings)
+    scenario = open_scenario(settings.scenario)
+    base_mva = scenario.network.base_mva
+    return build_masked_role(
+        settings, fix_elapsed_intervals(settings, scenario.day(), base_mva), base_mva
+    )

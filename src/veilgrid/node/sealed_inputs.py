@@ -1,0 +1,150 @@
+"""The inputs that a process reads before a day is planned under MPC (``sealed``) [deploy 4].
+
+If the deployment has a file of public parameters, every process reads it, and a site
+process also reads the scenario of its own buses. Without that file, every process reads the whole
+scenario and keeps only the part that its role needs.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+
+from veilgrid.community.daily.calendar import source_intervals
+from veilgrid.community.settings import Settings
+from veilgrid.control.bid import convex_bid
+from veilgrid.coordination.baselines import fix_standalone_decisions
+from veilgrid.coordination.public.public_day import PublicDay, standalone_cost, standalone_plans
+from veilgrid.errors import ConfigError, Finding, InputError
+from veilgrid.grid.day import Day
+from veilgrid.grid.network import Floats
+from veilgrid.grid.site import Site
+from veilgrid.home.day_files import fixed_parameter_horizons, mark_infeasible
+from veilgrid.home.member_data import open_member_data
+from veilgrid.node.intraday_replan import fix_elapsed_intervals
+from veilgrid.scenario.folders import open_scenario
+from veilgrid.sealed.public_parameters_file import PublicParametersFile, find_mismatches
+
+
+@dataclass(frozen=True, slots=True)
+class SealedInputs:
+    """The inputs of one process for a sealed day.
+
+    Attributes
+    ----------
+    sites
+        The process's sites by bus; empty for other roles.
+    standalone_plans, standalone_costs
+        The plan and the cost of each of these sites without coordination.
+    interval_hours
+        The length of an interval; only a site process knows it.
+    """
+
+    parameter_file: PublicParametersFile
+    sites: Mapping[int, Site]
+    standalone_plans: Mapping[int, Floats]
+    standalone_costs: Mapping[int, float]
+    interval_hours: float = 0.0
+
+    @property
+    def day(self) -> str:
+        """The name of the day."""
+        return self.parameter_file.day
+
+    @property
+    def public(self) -> PublicDay:
+        """The public parameters."""
+        return self.parameter_file.public
+
+    @property
+    def buses(self) -> tuple[str, ...]:
+        """The names of all buses."""
+        return self.parameter_file.buses
+
+
+def read_sealed_inputs(settings: Settings, *, is_alone: bool = False) -> SealedInputs:
+    """Read the inputs that this process may see; a site that plans alone need not have declared.
+
+    Raises
+    ------
+    InputError
+        The scenario is invalid or does not match the public parameters.
+    SetupError
+        The file of public parameters cannot be read, or is not the one that ``deployment.toml``
+        names.
+    """
+    if not settings.deployment.public_parameters_file:
+        scenario = open_scenario(settings.scenario)
+        day = fix_elapsed_intervals(settings, scenario.day(), scenario.network.base_mva)
+        return _select_inputs(settings, PublicParametersFile.of(scenario), day)
+    path = str(settings.public_parameters_path)
+    parameter_file = _at_clock_times(
+        settings, PublicParametersFile.decode(settings.read_public_parameters(), path)
+    )
+    if settings.me.role != "site":
+        return SealedInputs(parameter_file, {}, {}, {})
+    if not settings.file.data:
+        problem = (
+            "is missing; it names the folder with the devices and loads of the process's sites"
+        )
+        raise ConfigError(
+            [Finding(f"{settings.path}, key data", problem, "see `veilgrid help deploy`")]
+        )
+    folder = settings.data_folder
+    scenario = open_member_data(folder, settings.me.buses)
+    day = scenario.day()
+    findings = [
+        Finding(str(folder), problem, "only your numbers may differ from the public parameters")
+        for problem in find_mismatches(scenario, day, settings.me.buses, parameter_file)
+    ]
+    if findings and not is_alone:
+        raise InputError(findings)
+    day = fix_elapsed_intervals(settings, day, parameter_file.base_mva)
+    try:
+        return _select_inputs(settings, parameter_file, day)
+    except InputError:  # A forecast that exceeds the site's own limits must not end its control.
+        mark_infeasible(settings)
+        raise
+
+
+def _at_clock_times(
+    settings: Settings, parameter_file: PublicParametersFile
+) -> PublicParametersFile:
+    """Keep a fixed tariff at its wall-clock times on the day of a clock change.
+
+    The public parameters hold no start time, so they are assumed to cover one day from midnight.
+    """
+    public_parameters, planning_run = parameter_file.public.public_parameters, settings.planning_run
+    if planning_run is None or not (
+        horizons := fixed_parameter_horizons(
+            settings, planning_run, public_parameters.interval_count
+        )
+    ):
+        return parameter_file
+    index = source_intervals(*horizons)
+    public_parameters = replace(
+        public_parameters, buy=public_parameters.buy[index], sell=public_parameters.sell[index]
+    )
+    return replace(
+        parameter_file, public=replace(parameter_file.public, public_parameters=public_parameters)
+    )
+
+
+def _select_inputs(
+    settings: Settings, parameter_file: PublicParametersFile, day: Day
+) -> SealedInputs:
+    if settings.me.role != "site":
+        return SealedInputs(parameter_file, {}, {}, {})
+    buses = [bus for bus, name in enumerate(parameter_file.buses) if name in settings.me.buses]
+    sites = list(day.sites)
+    # Live control uses the plan as a guide, so a bounded time counts for more than its last cent.
+    decide = convex_bid if settings.deployment.service_offset else fix_standalone_decisions
+    for bus in buses:
+        sites[bus] = decide(day, sites[bus])
+    decided_day = replace(day, sites=tuple(sites))
+    plans = standalone_plans(decided_day)
+    return SealedInputs(
+        parameter_file,
+        {bus: sites[bus] for bus in buses},
+        {bus: plans[bus] for bus in buses},
+        {bus: standalone_cost(decided_day, bus, plans[bus]) for bus in buses},
+        day.horizon.hours,
+    )
