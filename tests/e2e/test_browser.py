@@ -17,8 +17,9 @@ from selenium.webdriver import Chrome
 from selenium.webdriver.common.by import By
 
 from tests.support.browser import BROWSER, DRIVER, SCREENS, Householder, User, chromium
-from tests.support.connector_mocks import TOKEN as ACCESS_TOKEN
-from tests.support.connector_mocks import Clock, HomeAssistantMock
+from tests.support.home_assistant_mock import TOKEN as ACCESS_TOKEN
+from tests.support.home_assistant_mock import HomeAssistantMock
+from tests.support.mock_server import Clock
 from tests.support.running_community import NOW_S, RunningCommunity
 from tests.support.web_client import TOKEN
 from veilgrid.cli.serve import job_command

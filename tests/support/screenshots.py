@@ -20,7 +20,8 @@ import httpx
 from PIL import Image
 
 from tests.support.browser import SCREENS, Householder, User, chromium
-from tests.support.connector_mocks import TOKEN, Clock, HomeAssistantMock
+from tests.support.home_assistant_mock import TOKEN, HomeAssistantMock
+from tests.support.mock_server import Clock
 
 PHONE, DESKTOP, GAP = SCREENS[1], (1000, 720), 12
 

@@ -1,0 +1,225 @@
+"""A loopback mock that follows Home Assistant 2026.11 and runs the automations that it is given."""
+
+import contextlib
+import json
+import logging
+import re
+import socket
+from types import SimpleNamespace
+from typing import Any
+
+from jinja2 import Template
+from websockets.frames import Opcode
+from websockets.protocol import State
+from websockets.server import ServerProtocol
+
+from tests.support.mock_server import Clock, MockServer
+
+TOKEN = "eyJhbGciOi.a-made-up-token.for-the-tests"  # noqa: S105
+
+
+class _Rejected(Exception):
+    pass
+
+
+class HomeAssistantMock(MockServer):
+    """A home with a load of 800 W and a battery that follows a set-point in the mode Manual."""
+
+    websocket_paths = ("/api/websocket",)
+
+    def __init__(self, clock: Clock) -> None:
+        super().__init__(clock)
+        self.entities: dict[str, dict] = {}
+        self.sources: list[dict] | None = None
+        self.statistics: dict[str, list[dict]] = {}
+        self.automations: dict[str, dict] = {}
+        self.writes: list[tuple[str, str]] = []
+        self.logins, self.token, self.failing = 0, TOKEN, set[str]()
+        self.is_admin = self.loads_automations = True
+        self._helpers: dict[str, str] = {}
+        self._changed_s: dict[str, float] = {}
+        self._triggered_s: dict[str, float] = {}
+        self._sockets: list[socket.socket] = []
+        self.set("select.mode", "Auto", options=["Auto", "Manual", "Hold", "Charge"])
+        self.set("number.setpoint", 0.0, unit_of_measurement="W", min=-5000, max=5000, step=10)
+        self.set("sensor.level", 80, unit_of_measurement="%")
+        self.set("sensor.solar", 0, unit_of_measurement="kW")
+        for name in ("in", "in_night", "out", "solar_out", "charged", "discharged"):
+            self.set(f"sensor.{name}", 1000, unit_of_measurement="Wh")
+        self._simulate()
+
+    def set(self, entity: str, state: object, **attributes: object) -> None:
+        known = self.entities.get(entity, {"s": None, "a": {}})
+        if known["s"] != str(state):
+            self._changed_s[entity] = self.clock()
+        self.entities[entity] = {"s": str(state), "a": known["a"] | attributes}
+
+    def state(self, entity: str) -> str:
+        return self.entities.get(entity, {"s": "unknown"})["s"]
+
+    def _simulate(self) -> None:
+        is_manual = self.state("select.mode") == "Manual"
+        feed_w = float(self.state("number.setpoint")) if is_manual else 800.0
+        self.set("sensor.charging", -feed_w, unit_of_measurement="W")
+        self.set("sensor.grid", 800.0 - feed_w, unit_of_measurement="W")
+
+    def stop(self) -> None:
+        self.is_down = True
+        for stream in self._sockets:
+            with contextlib.suppress(OSError):
+                stream.shutdown(socket.SHUT_RDWR)
+
+    def start(self) -> None:
+        self.is_down = False
+        self.run_automations("start")
+
+    def converse(self, stream: socket.socket) -> None:
+        protocol = ServerProtocol(state=State.OPEN, logger=logging.Logger("mock", logging.CRITICAL))
+        self._sockets.append(stream)
+        known: dict[str, dict | None] = {}
+        subscription = None
+
+        def send(**message: object) -> None:
+            protocol.send_text(json.dumps(message).encode())
+
+        send(type="auth_required")
+        while True:
+            stream.sendall(b"".join(protocol.data_to_send()))
+            if protocol.state is not State.OPEN or not (data := stream.recv(65536)):
+                return
+            protocol.receive_data(data)
+            for frame in protocol.events_received():
+                if frame.opcode is not Opcode.TEXT:
+                    continue
+                message = json.loads(bytes(frame.data))
+                if message["type"] == "auth":
+                    self.logins += 1
+                    send(
+                        type="auth_ok" if message["access_token"] == self.token else "auth_invalid"
+                    )
+                    continue
+                try:
+                    reply = {"type": "result", "success": True, "result": self._answer(message)}
+                except _Rejected as error:
+                    details = {"code": error.args[0], "message": error.args[-1]}
+                    reply = {"type": "result", "success": False, "error": details}
+                if event := self._changes(known):
+                    send(id=subscription, type="event", event=event)
+                send(id=message["id"], **({"type": "pong"} if message["type"] == "ping" else reply))
+                if message["type"] == "subscribe_entities":
+                    subscription, known = message["id"], dict.fromkeys(message["entity_ids"])
+
+    def _changes(self, known: dict[str, dict | None]) -> dict:
+        event: dict[str, Any] = {}
+        for entity, before in known.items():
+            if (now := self.entities.get(entity)) == before:
+                continue
+            known[entity] = now
+            if now is None:
+                event.setdefault("r", []).append(entity)
+            elif before is None:
+                event.setdefault("a", {})[entity] = now
+            else:
+                difference = {key: value for key, value in now.items() if value != before[key]}
+                event.setdefault("c", {})[entity] = {"+": difference}
+        return event
+
+    def _answer(self, message: dict) -> object:
+        match message["type"]:
+            case "get_states":
+                items = self.entities.items()
+                return [{"entity_id": e, "state": v["s"], "attributes": v["a"]} for e, v in items]
+            case "energy/get_prefs":
+                if self.sources is None:
+                    raise _Rejected("not_found", "No prefs")
+                return {"energy_sources": self.sources}
+            case "recorder/statistics_during_period":
+                return {k: v for k, v in self.statistics.items() if k in message["statistic_ids"]}
+            case "input_number/list":
+                return [{"id": key, "name": name} for key, name in self._helpers.items()]
+            case "input_number/create":
+                if not self.is_admin:
+                    raise _Rejected("unauthorized", "Unauthorized")
+                self._helpers[key := re.sub(r"\W", "_", message["name"])] = message["name"]
+                self.set(
+                    f"input_number.{key}", float(message["min"]), friendly_name=message["name"]
+                )
+            case "input_number/delete":
+                del self._helpers[key := message["input_number_id"]]
+                del self.entities[f"input_number.{key}"]
+            case "call_service":
+                self._call(message["service"], message["target"], message["service_data"])
+            case kind if kind not in ("ping", "subscribe_entities"):
+                raise _Rejected("unknown_command")
+        return None
+
+    def _call(self, service: str, target: dict, data: dict) -> None:
+        entity = target["entity_id"]
+        if entity in self.failing:
+            raise _Rejected("home_assistant_error", "The inverter does not answer")
+        if self.state(entity) in ("unavailable", "unknown"):
+            return  # Home Assistant reports success all the same.
+        value = float(data["value"]) if "value" in data else data.get("option")
+        self.set(entity, service.rpartition("_")[2] if value is None else value)
+        if "veilgrid" not in entity:
+            self.writes.append((entity, self.state(entity)))
+        self._simulate()
+
+    def request(self, method: str, path: str, headers: dict, body: bytes) -> tuple[int, object]:
+        identifier = path.removeprefix("/api/config/automation/config/")
+        if identifier == path or headers["Authorization"] != f"Bearer {self.token}":
+            return 404 if identifier == path else 401, {}
+        entity = f"automation.{identifier}"
+        if method == "DELETE":
+            self.entities.pop(entity, None)
+            return 200 if self.automations.pop(entity, None) else 400, {}
+        if self.loads_automations:
+            self.automations[entity] = json.loads(body)
+            self.set(entity, "on", id=identifier)
+        return 200, {"result": "ok"}
+
+    def run_automations(self, trigger: str = "tick") -> None:
+        for entity, automation in self.automations.items():
+            assert trigger in [one["id"] for one in automation["triggers"]]
+            attributes = SimpleNamespace(last_triggered=self._triggered_s.get(entity))
+            variables = {"this": SimpleNamespace(attributes=attributes), "trigger": {"id": trigger}}
+            if self.state(entity) == "on" and self._hold(automation["conditions"], variables):
+                self._triggered_s[entity] = self.clock()
+                self._run(automation["actions"])
+
+    def _run(self, steps: list[dict]) -> None:
+        for step in steps:
+            if "if" in step and self._hold(step["if"], {}):
+                self._run(step["then"])
+            elif "action" in step:
+                with contextlib.suppress(*[_Rejected] * step.get("continue_on_error", False)):
+                    self._call(step["action"], step["target"], step["data"])
+
+    def _hold(self, conditions: list[dict], variables: dict) -> bool:
+        mock = self
+
+        class States:
+            __call__ = staticmethod(mock.state)
+
+            def __getitem__(self, entity: str) -> object:
+                return SimpleNamespace(last_changed=mock._changed_s[entity])
+
+        def holds(condition: dict) -> bool:
+            if "not" in condition:
+                return not any(map(holds, condition["not"]))
+            if condition["condition"] == "template":
+                return (
+                    Template(condition["value_template"]).render(
+                        states=States(),
+                        now=self.clock,
+                        as_timestamp=lambda time_s, default=None: time_s or default,
+                        **variables,
+                    )
+                    == "True"
+                )
+            state = self.state(condition["entity_id"])
+            if condition["condition"] == "state":
+                return state == condition["state"]
+            return state != "unavailable" and condition["above"] < float(state) < condition["below"]
+
+        return all(map(holds, conditions))
