@@ -1,6 +1,6 @@
 """What the connector of a site process needs from an open connection to either system."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
 
@@ -21,6 +21,21 @@ class Order(NamedTuple):
 
 
 NORMAL: Final = Order("normal")
+
+
+class Span(NamedTuple):
+    """The mean of a quantity between two times, in seconds since 1970."""
+
+    start_s: float
+    end_s: float
+    value: float
+
+
+class Weather(NamedTuple):
+    """What a system expects or measures: the power of all PV, and the outdoor temperature."""
+
+    solar_kw: Sequence[Span] = ()
+    outdoor_c: Sequence[Span] = ()
 
 
 class Session(Protocol):
