@@ -212,7 +212,7 @@ def test_the_owner_is_told_that_the_grid_meter_is_flipped(site: Settings) -> Non
     problems = [home.send(300, grid_kw=-3.0 - k / 100, devices=devices) for k in range(8)]
     assert not problems[0]
     assert "implausible" in problems[-1]
-    notice = home.controller.site_reports()["home-1"].notices[0]
+    notice = home.controller.site_reports()["home-1"].notices[0].text
     assert "sign is probably flipped" in notice
     assert home.status.warnings["meter_readings"] == f"home-1: {notice}"
 
@@ -229,7 +229,7 @@ def test_the_owner_is_told_that_the_grid_meter_is_frozen(site: Settings) -> None
     assert not any(send(-3.0) for _ in range(5)), "each reading counts for five minutes"
     assert "meter_readings" not in home.status.warnings
     assert "implausible" in send(-3.0)
-    notice = home.controller.site_reports()["home-1"].notices[0]
+    notice = home.controller.site_reports()["home-1"].notices[0].text
     assert "The grid meter repeats one value" in notice
     assert home.status.warnings["meter_readings"] == f"home-1: {notice}"
 
@@ -294,7 +294,7 @@ def test_the_owner_hears_of_a_battery_that_does_not_follow(site: Settings, caplo
     home = Driven(site, store_plans(site, 20))
     modes = [home.minute(0.0, position=0.0).mode for _ in range(10)]
     assert (modes[0], modes[-1]) == ("live", "local")
-    notice = home.controller.site_reports()["home-1"].notices[0]
+    notice = home.controller.site_reports()["home-1"].notices[0].text
     assert notice.startswith("battery-1 reports 0.0 kW where")
     assert home.status.warnings["device_not_following"] == f"home-1: {notice}"
     assert notice in caplog.text

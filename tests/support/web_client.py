@@ -6,6 +6,7 @@ import re
 import sys
 from collections.abc import Callable, Coroutine, MutableMapping
 from contextlib import aclosing
+from html import unescape
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
@@ -126,6 +127,13 @@ class Browser:
         key = re.findall(r'name="token" value="(\w+)"', self.get(path).text)[0]
         key = TOKEN if key == STORED_TOKEN else key
         return self.post(path, data={"token": key, **fields}, files=files)
+
+
+def text(response: httpx.Response, status: int = 200) -> str:
+    """Return the text of a page without its markup, and check the status."""
+    shown = " ".join(unescape(re.sub("<[^>]*>", " ", response.text)).split())
+    assert response.status_code == status, shown
+    return shown
 
 
 async def until(feed: EventFeed, condition: Callable[[], object]) -> None:

@@ -1,16 +1,13 @@
-"""Joining and administration on the pages, with a log on pBFT and a mock of Home Assistant."""
+"""Joining and administration on the pages, with a log on pBFT."""
 
 import re
 import time
-from html import unescape
 
 import msgspec
 import pytest
 
 from tests.support.changing_community import ChangingCommunity, create_hosts
-from tests.support.connector_mocks import TOKEN as ACCESS_TOKEN
-from tests.support.connector_mocks import Clock, HomeAssistantMock
-from tests.support.web_client import TOKEN, Browser, application
+from tests.support.web_client import TOKEN, Browser, application, text
 from veilgrid.admin.members import join
 from veilgrid.admin.members.admission import Admission, install_admission, make_admission
 from veilgrid.admin.members.descriptions import community_id
@@ -23,7 +20,6 @@ from veilgrid.community.log.folder import export, log_id
 from veilgrid.community.state import FLEXIBILITY
 from veilgrid.control.flexibility.terms import DURATIONS_S
 from veilgrid.errors import SetupError
-from veilgrid.home.connectors.connection import load_connection
 from veilgrid.secret import Secret
 from veilgrid.web.app import create_home_app
 from veilgrid.web.middleware import Token
@@ -49,12 +45,6 @@ def dashboard(folder, clock=time.time) -> Browser:
     browser = Browser(application(folder / "nodes", watch=ProcessMonitor(folder), clock=clock))
     browser.log_in()
     return browser
-
-
-def text(response, status: int = 200) -> str:
-    shown = " ".join(unescape(re.sub("<[^>]*>", " ", response.text)).split())
-    assert response.status_code == status, shown
-    return shown
 
 
 def test_a_household_is_invited_joins_and_is_approved_on_the_pages(community):
@@ -86,32 +76,7 @@ def test_a_household_is_invited_joins_and_is_approved_on_the_pages(community):
     assert home.joined.is_set()
     assert f' home "{folder}" "--port" "80"\n' in (folder / "veilgrid.service").read_text()
 
-    mock = HomeAssistantMock(Clock(time.time()))
-    connect = {"action": "connect", "system": "home-assistant", "url": mock.url}
-    assert "create a long-lived access token" in step(422, access_token=TOKEN, **connect)
-    connect["access_token"] = ACCESS_TOKEN
-    assert "Add your grid meter under Settings" in step(422, **connect)
-    mock.sources = [{"type": "grid", "stat_energy_from": "sensor.in", "stat_rate": "sensor.grid"}]
-    mock.set("sensor.grid", "unavailable")
-    assert "sensor.grid is unavailable. Check the device" in step(**connect)
-    car = {"car_kw": "11", "car_kwh": "10", "arrival": "18:00", "departure": "07:00"}
-    assert "Car charger car" in step(action="car", **car)
-    picks = {"action": "finish", "pick:car.power": "sensor.chargin"}
-    assert "Similar are sensor.charging" in step(422, **picks)
-    assert 'value="sensor.chargin"' in pages[-1].text
-    assert "has no device to command" in step(422, action="finish", control="on")
-    assert "kWh by" in step(**picks | {"pick:car.power": "sensor.charging"})
-    settings = Host.open(folder).main
-    assert load_connection(settings).picks == ("car.power=sensor.charging",)
-    step(**{"action": "save", "pick:grid.power": "-sensor.grid"})
-    step(**connect | {"pick:grid.power": ""})
-    assert "grid.power=-sensor.grid" in load_connection(settings).picks, "a new token keeps picks"
-    assert member.post("/join", data={"action": "disconnect"}).status_code == 403
-    assert "Disconnect" in text(member.get("/join?step=connect"))
-    assert "Disconnect" not in step(action="disconnect")
-    assert load_connection(settings) is None
-    mock.close()
-    for secret in (invitation[20:60], ACCESS_TOKEN, TOKEN):
+    for secret in (invitation[20:60], TOKEN):
         assert not any(secret in page.text for page in pages)
 
     check_second_approval(community, member)

@@ -270,7 +270,8 @@ class Operation:
             for notice in controller.notices:
                 subject = notice.device or self._names[bus]
                 text = notice.text if notice.device else f"{subject}: {notice.text}"
-                self._notices[date, subject, notice.kind] = notice._replace(text=text)
+                message = replace(notice.message, text=text)
+                self._notices[date, subject, notice.kind] = notice._replace(message=message)
 
     def _compare_day(self, day: Horizon, active: Collection[int]) -> None:
         """Record who has counted by a forecast on a day, and hand its true flows to the audit."""

@@ -186,7 +186,7 @@ class Controller:
         with self._lock:
             for bus, measurement in self._measurements.items():
                 site, (kw, time_s) = self._sites.get(bus), measurement.latest() or (None, 0.0)
-                notices = tuple(notice.text for notice in site.controller.notices) if site else ()
+                notices = tuple(item.message for item in site.controller.notices) if site else ()
                 devices = self._device_measurements.get(bus)
                 reports[bus] = SiteReport(
                     None if kw is None else round(kw, 4),

@@ -10,6 +10,7 @@ import msgspec
 
 from veilgrid.community.settings import Settings
 from veilgrid.community.state import SETPOINTS, StateError
+from veilgrid.i18n.notices import Notice
 
 if TYPE_CHECKING:
     from veilgrid.home.devices.mqtt_topics import LiveSetpoint
@@ -31,7 +32,7 @@ class SiteReport(msgspec.Struct, frozen=True):
 
     grid_kw: float | None = None
     time_s: float = 0.0
-    notices: tuple[str, ...] = ()
+    notices: tuple[Notice | str, ...] = ()
     readings: dict[str, dict[str, float]] = {}
     position: float | None = None
 

@@ -45,8 +45,9 @@ from veilgrid.web.catalogue import Catalogue, NotFound
 from veilgrid.web.committee import committee_view
 from veilgrid.web.events import HEARTBEAT_S, EventFeed, follow_event_file
 from veilgrid.web.forms.administration import administer, administration_page, upload_meter_files
+from veilgrid.web.forms.fields import text_of
 from veilgrid.web.forms.joining import join_step, joining_page
-from veilgrid.web.forms.login import change, log_in, login_page, media_type, read_form, text_of
+from veilgrid.web.forms.login import change, log_in, login_page, media_type, read_form
 from veilgrid.web.forms.wishes import change_wishes, member_page
 from veilgrid.web.jobs import Job, JobQueue, QueueFull, parse_job_request
 from veilgrid.web.member import member_view

@@ -82,12 +82,15 @@ class HostFiles:
         The time of the request.
     problems
         The files that could not be read so far, each with the reason.
+    language
+        The language of the texts in the page's structure.
     """
 
     folder: Path
     processes: Sequence[Settings]
     now_s: float
     problems: list[str] = field(default_factory=list)
+    language: str = "en"
 
     @property
     def now(self) -> datetime:

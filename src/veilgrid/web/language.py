@@ -25,6 +25,8 @@ _DECIMAL: Final = re.compile(r"-?\d+\.\d+")
 
 def language_of(request: Request) -> str:
     """Return the language that the user has chosen, or else the browser's first that we have."""
+    if request.url.path.startswith("/api/"):
+        return "en"
     accepted = request.headers.get("accept-language", "").lower().split(",")
     wanted = (request.query_params.get("lang"), request.cookies.get(LANGUAGE_COOKIE))
     codes = (*wanted, *(entry.strip()[:2] for entry in accepted))

@@ -26,6 +26,7 @@ from veilgrid.home.member_data import open_member_data
 from veilgrid.home.meters import MeterHistory
 from veilgrid.home.setpoint_file import Setpoints, SiteReport, setpoints_path
 from veilgrid.home.telemetry import DeviceState, read_reports
+from veilgrid.i18n.catalogue import translate
 from veilgrid.report.statements import period_text
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
@@ -313,10 +314,10 @@ def member_view(
         if report.grid_kw is None
         else Measured(report.grid_kw, _iso_time(report.time_s, now.tzinfo)),
         home=home,
-        notices=notices,
+        notices=[translate(host.language, notice) for notice in notices],
         # "answers" says whether the process responds, and "seen" is the time of its last response.
         is_responding=status.answers if status and (status.seen or status.problem) else None,
-        service_problems=[text for text in problems if not any(n in text for n in notices)],
+        service_problems=[text for text in problems if not any(str(n) in text for n in notices)],
         bills_by_key=bool(process.deployment.community_price or entries),
         community_price=process.deployment.community_price,
         warnings=result.warnings if result else [],

@@ -22,6 +22,7 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.home.connectors.connection import SYSTEM_NAMES, load_connection, load_report
 from veilgrid.home.devices.wishes import Wishes, is_home_battery, load_wishes
 from veilgrid.home.setpoint_file import SiteReport
+from veilgrid.i18n.catalogue import translate
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.web.host import HostFiles, position_in
 
@@ -150,11 +151,16 @@ def connector_state(
         return None, None
     report = load_report(process)
     commands = [
-        SentCommand(_local(r.time_s, zone).isoformat(), r.device, r.command, r.was_sent)
+        SentCommand(
+            _local(r.time_s, zone).isoformat(),
+            r.device,
+            translate(host.language, r.command),
+            r.was_sent,
+        )
         for r in reversed(report.commands[-_LISTED_COMMANDS:] if report else ())
     ]
     report = report if report and report.is_current(host.now_s) else None
-    problems = list(report.problems) if report else []
+    problems = [translate(host.language, text) for text in report.problems] if report else []
     state = ConnectorState(
         SYSTEM_NAMES[connection.system], connection.is_controlling, problems, commands
     )

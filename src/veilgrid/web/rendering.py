@@ -20,6 +20,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from veilgrid.admin.members.invitations import MemberInvitation
+from veilgrid.i18n.catalogue import install_language
 from veilgrid.report import text as run_text
 from veilgrid.report.page import script_safe_json
 from veilgrid.report.plots.style import format_fixed
@@ -27,7 +28,7 @@ from veilgrid.web.catalogue import Catalogue
 from veilgrid.web.events import HEARTBEAT_S, EventFeed
 from veilgrid.web.host import HostFiles
 from veilgrid.web.jobs import Command, JobQueue
-from veilgrid.web.language import LANGUAGE_COOKIE, catalogue, language_of
+from veilgrid.web.language import LANGUAGE_COOKIE, language_of
 from veilgrid.web.middleware import LOGIN_AGE_S, ServerLimits, Token, is_authorised, is_equal
 from veilgrid.web.model import ChartView, Process
 from veilgrid.web.processes import ProcessMonitor
@@ -115,6 +116,13 @@ def state_of(request: Request) -> AppState:
     return state
 
 
+def home_of(request: Request) -> Home:
+    """Return the folder of the member whose own process serves a request."""
+    if (home := state_of(request).home) is None:
+        raise HTTPException(404, "joining needs `veilgrid home DIR`")
+    return home
+
+
 def form_key(request: Request) -> str:
     """Return what a page's forms hold: the form key, `STORED_TOKEN`, or nothing without a login."""
     state = state_of(request)
@@ -152,7 +160,9 @@ def host_state(request: Request, *roles: str) -> tuple[HostFiles, list[Process]]
     if state.monitor is None or state.monitor.local_roles.isdisjoint(roles):
         problem = f"no {' or '.join(roles)} process of a deployment is on this host"
         raise HTTPException(404, f"{problem}; use `veilgrid serve --deployment DIR` where it runs")
-    return state.monitor.host_files(state.clock()), state.monitor.processes().processes
+    files = state.monitor.host_files(state.clock())
+    files.language = language_of(request)
+    return files, state.monitor.processes().processes
 
 
 def render_page(
@@ -200,14 +210,8 @@ def environment(language: str) -> Environment:
         undefined=StrictUndefined,
         trim_blocks=True,
         lstrip_blocks=True,
-        extensions=["jinja2.ext.i18n"],
     )
-    texts = catalogue(language, "page")
-    templates.install_gettext_callables(  # type: ignore[attr-defined]
-        lambda text: texts.get(text, text),
-        lambda one, many, count: texts.get(text := one if count == 1 else many, text),
-        newstyle=True,
-    )
+    install_language(templates, language)
     templates.filters.update(filters(language))
     templates.filters["fixed"] = format_fixed
     templates.filters["url_path"] = lambda text: quote(str(text), safe="/")

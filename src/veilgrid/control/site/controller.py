@@ -27,6 +27,7 @@ from veilgrid.control.site.role import Roles
 from veilgrid.control.site.sensor_check import Expectation, GridMeterCheck
 from veilgrid.control.site.settings import DeviceSettings
 from veilgrid.grid.network import Floats
+from veilgrid.i18n.notices import make_notice
 
 LATENCY_S: Final = 75.0
 """The longest time until readings show the effect of a command: 15 s for the device to respond,
@@ -39,7 +40,10 @@ _CLOCK_TOLERANCE_S: Final = 120.0
 _NO_READINGS: Final = Notice(
     GRID,
     "no_readings",
-    "No readings of the grid meter arrive, so stores are left to their own control.",
+    make_notice(
+        "no_readings",
+        "No readings of the grid meter arrive, so stores are left to their own control.",
+    ),
 )
 
 

@@ -12,6 +12,7 @@ from veilgrid.control.site.messages import Command, Mode, Notice, Reading
 from veilgrid.control.site.meter import FRESH_PERIODS, PERIOD_MAX_S, PowerSensor
 from veilgrid.control.site.role import Role, clip
 from veilgrid.control.site.settings import DeviceSettings
+from veilgrid.i18n.notices import make_notice
 
 DAY_S: Final = 86400.0
 SILENT_S: Final = FRESH_PERIODS * PERIOD_MAX_S
@@ -109,12 +110,15 @@ class DeviceState:
             self.notices.pop("small_store", None)
             return self.energy is not None
         if not settings.is_ideal and "small_store" not in self.notices:
-            text = (
-                f"{self.name} is left to its own control, because its thermal store cannot bridge "
-                f"a rest of {settings.min_off_s / 60:g} minutes. Check energy_max_kwh and "
-                "min_off_minutes, or set live_control to none."
+            message = make_notice(
+                "small_store",
+                "{name} is left to its own control, because its thermal store cannot bridge a rest "
+                "of {minutes:g} minutes. Check its capacity and its shortest rest in your table of "
+                "devices, or turn its live control off there.",
+                name=self.name,
+                minutes=settings.min_off_s / 60,
             )
-            self.notices["small_store"] = Notice(self.name, "small_store", text)
+            self.notices["small_store"] = Notice(self.name, "small_store", message)
         return False
 
     def own_demand(self, others_kw: float, hours: float) -> float:
@@ -302,7 +306,9 @@ class DeviceState:
         self._expect(now_s, 0.0 if is_unseen or self.is_plugged is False else demand)
         if len(self._reversals) == REVERSAL_COUNT and now_s - self._reversals[0] < REVERSAL_SPAN_S:
             self._reversals.clear()
-            problem = "has been swinging back and forth"
+            problem = make_notice(
+                "oscillation", "{name} has been swinging back and forth", name=self.name
+            )
             self._release(now_s, Notice(self.name, "oscillation", problem))
         return self.command
 
@@ -330,17 +336,25 @@ class DeviceState:
         elif self._deviating_s is None:
             self._deviating_s = time_s
         elif time_s - self._deviating_s >= DISOBEDIENCE_S and time_s >= self.released_until_s:
-            problem = f"reports {0.0 - demand:.1f} kW where {0.0 - target:.1f} kW were commanded"
+            problem = make_notice(
+                "not_following",
+                "{name} reports {kw:.1f} kW where {target_kw:.1f} kW were commanded",
+                name=self.name,
+                kw=-demand,
+                target_kw=-target,
+            )
             self._release(time_s, Notice(self.name, "not_following", problem))
 
     def _release(self, now_s: float, problem: Notice) -> None:
         if now_s - self.released_until_s > DAY_S:
             self._release_s = RELEASE_S
-        text = (
-            f"{self.name} {problem.text}, so it is left to its own control for "
-            f"{self._release_s / 3600:g} h. Check that it accepts commands, and the signs and "
-            "units of the site's sensors."
+        message = make_notice(
+            "device_released",
+            "{problem}, so it is left to its own control for {hours:g} h. Check that it accepts "
+            "commands, and the signs and units of the site's sensors.",
+            problem=problem.message,
+            hours=self._release_s / 3600,
         )
-        self.notices[problem.kind] = problem._replace(text=text)
+        self.notices[problem.kind] = problem._replace(message=message)
         self.released_until_s = now_s + self._release_s
         self._release_s = min(2.0 * self._release_s, DAY_S)

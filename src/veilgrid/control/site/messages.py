@@ -7,6 +7,7 @@ from veilgrid.control.day_ahead import SiteSchedule
 from veilgrid.control.model import SiteModel
 from veilgrid.control.policy import Policy
 from veilgrid.grid.network import Floats
+from veilgrid.i18n import notices
 
 GRID: Final = ""
 """The ``device`` of a reading of the site's grid meter."""
@@ -62,7 +63,7 @@ class Command(NamedTuple):
 
 
 class Notice(NamedTuple):
-    """A problem that the owner should know of; ``text`` is a complete sentence."""
+    """A problem that the owner should know of."""
 
     device: str
     kind: Literal[
@@ -77,7 +78,12 @@ class Notice(NamedTuple):
         "heat_short",
         "small_store",
     ]
-    text: str
+    message: notices.Notice
+
+    @property
+    def text(self) -> str:
+        """The message in English, as complete sentences."""
+        return self.message.text
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -8,6 +8,7 @@ from veilgrid.control.policy import HEAT_RESERVE_FACTOR
 from veilgrid.control.site.device import DeviceState
 from veilgrid.control.site.messages import ControlDay, Notice
 from veilgrid.control.site.role import Roles, StoreRole, clip
+from veilgrid.i18n.notices import make_notice
 
 HEAT_RESERVE_HOURS: Final = 0.5
 HEAT_RESERVE_FRACTION: Final = 0.3
@@ -75,8 +76,12 @@ def find_leeway(
     high = clip(role.power_for(needs.ceiling - idle, hours), low, role.high_kw)
     if device.settings.kind == "heat_pump":
         if energy <= 0.01 * role.full and device.power > 0.9 * role.high_kw:
-            text = f"The thermal store of {name} is empty although it runs at full power."
-            device.notices["heat_short"] = Notice(name, "heat_short", text)
+            message = make_notice(
+                "heat_short",
+                "The thermal store of {name} is empty although it runs at full power.",
+                name=name,
+            )
+            device.notices["heat_short"] = Notice(name, "heat_short", message)
         elif energy > 0.1 * role.full:
             device.notices.pop("heat_short", None)
     if needs.departure_s is None:
@@ -84,9 +89,7 @@ def find_leeway(
     missing, rate = needs.departure_kwh - energy, role.gain(role.high_kw) / 3600.0
     spare = rate * (needs.departure_s - now_s) - missing
     if spare < -_SHORTFALL_KWH:
-        cause = "is not plugged in" if device.is_plugged is False else "has too little time"
-        text = f"{name} {cause}, and will be at least {-spare:.1f} kWh short at its departure."
-        device.notices["car_short"] = Notice(name, "car_short", text)
+        device.notices["car_short"] = _shortfall_notice(device, -spare)
     elif spare >= 0.0:
         device.notices.pop("car_short", None)
     if device.is_plugged is False:
@@ -95,3 +98,22 @@ def find_leeway(
     if reserve_s and missing > 1e-3 and spare < rate * reserve_s:
         return Leeway(role.high_kw, role.high_kw, idle, is_pressing=True)
     return Leeway(low, high, idle, completing=role.power_for(missing, hours))
+
+
+def _shortfall_notice(car: DeviceState, kwh: float) -> Notice:
+    if car.is_plugged is False:
+        message = make_notice(
+            "car_unplugged",
+            "{name} is not plugged in, and will be at least {kwh:.1f} kWh short at its departure.",
+            name=car.name,
+            kwh=kwh,
+        )
+    else:
+        message = make_notice(
+            "car_short",
+            "{name} has too little time, and will be at least {kwh:.1f} kWh short at its "
+            "departure.",
+            name=car.name,
+            kwh=kwh,
+        )
+    return Notice(car.name, "car_short", message)

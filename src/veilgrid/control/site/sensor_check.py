@@ -12,6 +12,7 @@ from typing import Final, Literal, NamedTuple
 from veilgrid.control.site.device import DeviceState
 from veilgrid.control.site.messages import GRID, ControlDay, Notice, Reading
 from veilgrid.control.site.meter import PERIOD_MAX_S, PowerSensor
+from veilgrid.i18n.notices import make_notice
 
 Fault = Literal["wrong_unit", "wrong_sign", "frozen"]
 
@@ -32,12 +33,21 @@ _NOISE_KW: Final = 0.1
 _MOVE_KW: Final = 1.0
 _SUN_FACTOR: Final = 3.0
 """Generation may be this multiple of its forecast."""
-_CAUSES: Final[dict[Fault, str]] = {
-    "wrong_unit": "reports far more power than the site can have, probably in W instead of kW. "
-    "Correct its unit",
-    "wrong_sign": "reports feed-in that the site's devices cannot produce, so its sign is probably "
-    "flipped. Make import positive, or add the missing generator to the devices",
-    "frozen": "repeats one value although the site's power must have changed. Restart it",
+_CAUSES: Final = {
+    "wrong_unit": make_notice(
+        "meter_wrong_unit",
+        "The grid meter reports far more power than the site can have, probably in W instead of "
+        "kW. Correct its unit.",
+    ),
+    "wrong_sign": make_notice(
+        "meter_wrong_sign",
+        "The grid meter reports feed-in that the site's devices cannot produce, so its sign is "
+        "probably flipped. Make import positive, or add the missing generator to the devices.",
+    ),
+    "frozen": make_notice(
+        "meter_frozen",
+        "The grid meter repeats one value although the site's power must have changed. Restart it.",
+    ),
 }
 
 
@@ -151,18 +161,23 @@ class GridMeterCheck:
     @property
     def notices(self) -> list[Notice]:
         """The owner's notice of the fault, if there is one."""
-        if self.fault is None:
-            text = (
-                f"The sensor of {self._generator} reports less generation than the grid meter's "
-                "feed-in implies. Check that it is not stuck, its unit and sign, and the sign of "
-                "the grid meter."
+        if self.fault is not None:
+            message = make_notice(
+                "meter_implausible",
+                "{cause} Until its readings are plausible, the site offers its forecast and stores "
+                "are left to their own control.",
+                cause=_CAUSES[self.fault],
             )
-            return [Notice(self._generator, "generation_sensor", text)] if self._generator else []
-        text = (
-            f"The grid meter {_CAUSES[self.fault]}. Until its readings are plausible, the site "
-            "offers its forecast and stores are left to their own control."
+            return [Notice(GRID, self.fault, message)]
+        if not self._generator:
+            return []
+        message = make_notice(
+            "generation_sensor",
+            "The sensor of {name} reports less generation than the grid meter's feed-in implies. "
+            "Check that it is not stuck, its unit and sign, and the sign of the grid meter.",
+            name=self._generator,
         )
-        return [Notice(GRID, self.fault, text)]
+        return [Notice(self._generator, "generation_sensor", message)]
 
     def count(self, reading: Reading) -> None:
         """Take an energy counter, for :meth:`examine_counters`."""

@@ -18,14 +18,8 @@ from veilgrid.community.deployment_file import METER_FILES_FOLDER
 from veilgrid.community.flexibility.status import flexibility_status
 from veilgrid.community.log.records import Join
 from veilgrid.errors import VeilgridError
-from veilgrid.web.forms.login import (
-    check_form_key,
-    findings_of,
-    media_type,
-    number_of,
-    require_login,
-    text_of,
-)
+from veilgrid.web.forms.fields import findings_of, number_of, text_of
+from veilgrid.web.forms.login import check_form_key, media_type, require_login
 from veilgrid.web.forms.meter_uploads import MeterUploads
 from veilgrid.web.host import HostFiles
 from veilgrid.web.rendering import host_state, render_page, state_of

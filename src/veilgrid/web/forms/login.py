@@ -10,7 +10,8 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
-from veilgrid.errors import Finding, InputError, VeilgridError
+from veilgrid.i18n.notices import as_finding, make_notice
+from veilgrid.web.forms.fields import text_of
 from veilgrid.web.middleware import LOGIN_AGE_S, Token
 from veilgrid.web.rendering import allows_change, form_key, render_page, state_of
 
@@ -31,29 +32,6 @@ async def read_form(request: Request, field_count_max: int = 20) -> FormData:
         return FormData([*parse_qsl(body, keep_blank_values=True, max_num_fields=field_count_max)])
     except ValueError:
         raise HTTPException(400, "the form has too many fields") from None
-
-
-def text_of(form: FormData, name: str) -> str:
-    """Return a field without surrounding space; empty if it is absent."""
-    return str(form.get(name, "")).strip()
-
-
-def number_of(form: FormData, name: str, label: str, highest: float) -> float:
-    """Return a field as a number from zero to ``highest``; raise ``InputError`` for all else."""
-    try:
-        value = float(text_of(form, name).replace(",", "."))
-    except ValueError:
-        value = -1.0
-    if not 0.0 <= value <= highest:
-        raise InputError([Finding(label, f"must be a number from 0 to {highest:g}")])
-    return value
-
-
-def findings_of(error: VeilgridError) -> list[Finding]:
-    """Return an error as the list that a form shows, without the dashes of a command's options."""
-    if not isinstance(error, InputError):
-        return [Finding("", str(error))]
-    return [Finding(f.where.removeprefix("--"), f.problem, f.advice) for f in error.findings]
 
 
 def require_login(request: Request) -> str:
@@ -99,7 +77,7 @@ async def log_in(request: Request) -> Response:
     """Exchange the token for a cookie that allows this client to read."""
     token = _token(request)
     if not token.matches(text_of(await read_form(request), "token")):
-        problem = Finding("", "The token is wrong.")
+        problem = as_finding(make_notice("wrong_token", "The token is wrong."))
         return render_page(request, "member_login.html.j2", None, 401, problems=[problem])
     response, session = RedirectResponse("./", 303), token.session(request)
     response.set_cookie(token.cookie_name, session, max_age=LOGIN_AGE_S, httponly=True)

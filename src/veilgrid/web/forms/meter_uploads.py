@@ -31,7 +31,7 @@ from veilgrid.scenario.meters.settings import (
     is_valid,
 )
 from veilgrid.tables.reader import Diagnostics, format_names
-from veilgrid.web.forms.login import findings_of
+from veilgrid.web.forms.fields import findings_of
 
 _NAME_LENGTH_MAX: Final = 200
 _PREFIX: Final = ".upload-"

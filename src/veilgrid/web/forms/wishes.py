@@ -13,7 +13,7 @@ from starlette.responses import RedirectResponse, Response
 from veilgrid.community.state import StateError
 from veilgrid.errors import Finding, InputError, VeilgridError
 from veilgrid.home.devices.wishes import Departure, Wishes, load_wishes, save_wishes
-from veilgrid.web.forms.login import findings_of, number_of, text_of
+from veilgrid.web.forms.fields import findings_of, number_of, text_of
 from veilgrid.web.member import MemberView, member_view, read_own_scenario
 from veilgrid.web.member_home import Car
 from veilgrid.web.rendering import host_state, render_page

@@ -1,0 +1,1 @@
+"""Languages: gettext catalogues, notices with a code and arguments, and formats by locale."""

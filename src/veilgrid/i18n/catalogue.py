@@ -1,0 +1,60 @@
+"""The gettext catalogues beside this module, for notices and for Jinja templates.
+
+The source texts are English. A ``.po`` file is compiled in memory when it is first needed.
+"""
+
+import gettext
+import io
+from functools import cache, partial
+from importlib import resources
+
+from babel.messages import Catalog, mofile, pofile
+from jinja2 import Environment
+
+from veilgrid.i18n.formats import format_amount, format_date, format_list
+from veilgrid.i18n.notices import Notice, fill_template
+
+
+@cache
+def load_catalogue(language: str) -> Catalog:
+    """Return the catalogue of a language; that of English is empty."""
+    if language == "en":
+        return Catalog(locale=language)
+    with resources.files("veilgrid.i18n").joinpath(f"{language}.po").open("rb") as file:
+        return pofile.read_po(file, abort_invalid=True)
+
+
+@cache
+def _templates_by_code(language: str) -> dict[str, str]:
+    return {m.context: str(m.string) for m in load_catalogue(language) if m.context and m.string}
+
+
+def translate(language: str, notice: Notice | str) -> str:
+    """Return a notice in a language.
+
+    It keeps its English text if it has no code, or if it comes from a release with other codes or
+    arguments.
+    """
+    if isinstance(notice, str) or notice.code not in _templates_by_code(language):
+        return str(notice)
+    template = _templates_by_code(language)[notice.code]
+    try:
+        return fill_template(language, template, notice.arguments, partial(translate, language))
+    except (KeyError, ValueError):
+        return notice.text
+
+
+def install_language(environment: Environment, language: str) -> None:
+    """Give templates ``_()``, ``ngettext()``, ``language`` and the filters of a language."""
+    compiled = io.BytesIO()
+    mofile.write_mo(compiled, load_catalogue(language))
+    compiled.seek(0)
+    environment.add_extension("jinja2.ext.i18n")
+    environment.install_gettext_translations(  # type: ignore[attr-defined]
+        gettext.GNUTranslations(compiled), newstyle=True
+    )
+    environment.globals["language"] = language
+    environment.filters["amount"] = partial(format_amount, language)
+    environment.filters["date"] = partial(format_date, language)
+    environment.filters["names"] = partial(format_list, language)
+    environment.filters["notice"] = partial(translate, language)
