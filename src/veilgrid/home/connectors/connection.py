@@ -11,6 +11,7 @@ from veilgrid.community.http_client import tls_context
 from veilgrid.community.settings import Settings
 from veilgrid.community.state import CONNECTION, CONNECTOR_REPORT
 from veilgrid.errors import Finding, InputError
+from veilgrid.i18n.notices import Notice
 
 System = Literal["home-assistant", "evcc"]
 SYSTEM_NAMES: Final[dict[System, str]] = {"home-assistant": "Home Assistant", "evcc": "evcc"}
@@ -52,6 +53,12 @@ class LinkedDevice(msgspec.Struct, frozen=True, kw_only=True):
         The helper and the automation in Home Assistant that end commands which nobody renews.
     loadpoint
         The number of a charger in evcc, from 1.
+    renewal_s
+        A command expires unless it is repeated this often; zero if it lasts.
+    response_s
+        The time that its sensors may need to show a command; zero for the usual time.
+    command_gap_s
+        The least time between two commands that its maker advises.
     """
 
     kind: str
@@ -62,10 +69,20 @@ class LinkedDevice(msgspec.Struct, frozen=True, kw_only=True):
     lease: str = ""
     watchdog: str = ""
     loadpoint: int = 0
+    renewal_s: float = 0.0
+    response_s: float = 0.0
+    command_gap_s: float = 0.0
 
 
 class Connection(msgspec.Struct, frozen=True, kw_only=True):
-    """The system that has the devices of the site at ``bus``, and the member's ``picks`` in it."""
+    """The system that has the devices of the site at ``bus``, and the member's ``picks`` in it.
+
+    Attributes
+    ----------
+    test_id
+        Names the commissioning test that the member has consented to. It is empty in connections
+        of earlier releases, which are controlled untested.
+    """
 
     system: System
     url: str
@@ -75,6 +92,7 @@ class Connection(msgspec.Struct, frozen=True, kw_only=True):
     is_controlling: bool = False
     devices: dict[str, LinkedDevice] = {}
     picks: tuple[str, ...] = ()
+    test_id: str = ""
 
     def __repr__(self) -> str:
         return f"Connection({self.system} at {self.url})"  # The token must not reach a log.
@@ -105,7 +123,7 @@ class CommandRecord(msgspec.Struct, frozen=True):
 
     time_s: float
     device: str
-    command: str
+    command: Notice | str
     was_sent: bool
 
 
@@ -119,7 +137,7 @@ class ConnectorReport(msgspec.Struct, frozen=True, kw_only=True):
     is_connected: bool
     readings: dict[str, dict[str, float]] = {}
     commands: tuple[CommandRecord, ...] = ()
-    problems: tuple[str, ...] = ()
+    problems: tuple[Notice | str, ...] = ()
 
     def is_current(self, now_s: float) -> bool:
         """Return whether the process that wrote it still appears to run."""

@@ -7,7 +7,12 @@ from typing import Final
 from veilgrid.errors import TransportError
 from veilgrid.home.connectors.connection import Connection, LinkedDevice
 from veilgrid.home.connectors.feed import COUNTER_KEYS
-from veilgrid.home.connectors.home_assistant.actions import action_problem, carry_out
+from veilgrid.home.connectors.home_assistant.actions import (
+    TRIGGERS,
+    action_problem,
+    calls_for,
+    carry_out,
+)
 from veilgrid.home.connectors.home_assistant.client import CallFailed, Client
 from veilgrid.home.connectors.home_assistant.restoring import unrestored_numbers
 from veilgrid.home.connectors.home_assistant.sensors import live_sensors, read_sensor
@@ -17,7 +22,7 @@ from veilgrid.home.connectors.home_assistant.watchdog import (
     lease_value,
     set_lease,
 )
-from veilgrid.home.connectors.session import NORMAL, Order
+from veilgrid.home.connectors.session import NORMAL, Order, Weather
 
 GRACE_S: Final = 30.0
 """A sensor may be unavailable for this long without a warning or an end of control."""
@@ -95,6 +100,30 @@ class HomeAssistantSession:
                 if order == NORMAL:  # The lease runs out, and the watchdog tries in turn.
                     self._written[name] = NORMAL
         return changes
+
+    def renew(self, name: str, now_s: float) -> None:
+        """Write a device's present order again, even if its entities show it."""
+        order = self._written.get(name, NORMAL)
+        try:
+            for call in calls_for(self._commanded[name], order, self._client.states):
+                self._client.call_service(call.service, call.entity, **call.data)
+        except CallFailed as error:
+            self._refusals[name] = now_s, str(error)
+
+    def settings(self, name: str) -> dict[str, str]:
+        """Return the states, by entity, that a release must leave as they were before."""
+        device, states = self._commanded[name], self._client.states
+        entities = [action.entity for action in device.actions["normal"]]
+        return {
+            entity: f"{states[entity].state} {states[entity].unit}".strip()
+            for entity in (*entities, *unrestored_numbers(device))
+            if entity in states and states[entity].state != "unavailable"
+            if entity.partition(".")[0] not in TRIGGERS
+        }
+
+    def weather(self) -> Weather:
+        """Return what Home Assistant knows of the weather."""
+        return Weather()
 
     def close(self) -> None:
         """End the connection."""
