@@ -8,7 +8,7 @@ positions                              meaning
 =====================================  =====================================================
 below ``BUY_POSITION``                 Scarcity prices: the community's import limit binds.
 ``BUY_POSITION``                       The community imports.
-``BUY_POSITION`` to ``SELL_POSITION``  The members' demand and feed-in balance each other.
+``BUY_POSITION`` to ``SELL_POSITION``  Demand and feed-in balance, within the :class:`Band`.
 ``SELL_POSITION``                      The community exports.
 above ``SELL_POSITION``                Surplus prices: the community's export limit binds.
 =====================================  =====================================================
@@ -18,7 +18,7 @@ between two steps, where stores have stopped discharging but have not yet begun 
 """
 
 import math
-from typing import Final
+from typing import Final, NamedTuple
 
 import numpy as np
 from numpy.typing import ArrayLike
@@ -43,11 +43,30 @@ SURPLUS_STEP: Final = 6
 
 SELL_STEP: Final = 7
 BUY_POSITION: Final = int(STEP_KNOTS[BUY_STEP])
+SURPLUS_POSITION: Final = int(STEP_KNOTS[SURPLUS_STEP])
 SELL_POSITION: Final = int(STEP_KNOTS[SELL_STEP])
 
 
+class Band(NamedTuple):
+    """The net import of a balanced community at ``BUY_POSITION``, and from the surplus step on.
+
+    Under the ``clearing`` price, the bill reads the price of shared energy from the net import
+    (:mod:`veilgrid.billing.rates`). The community therefore clears at the net import whose price is
+    that of the position. Under the other prices, it clears at zero.
+    """
+
+    highest: float = 0.0
+    lowest: float = 0.0
+
+
+NO_BAND: Final = Band()
+
+
 def exchange_bound(
-    positions: ArrayLike, import_max: float = math.inf, export_max: float = math.inf
+    positions: ArrayLike,
+    import_max: float = math.inf,
+    export_max: float = math.inf,
+    band: Band = NO_BAND,
 ) -> Floats:
     """Return the highest net import with which the community may clear at each position.
 
@@ -55,32 +74,31 @@ def exchange_bound(
     which the summed curve is within the bound therefore form an initial range.
     """
     positions = np.asarray(positions)
-    beyond_buy = np.where(
-        positions <= SELL_POSITION, min(max(0.0, -export_max), import_max), -export_max
-    )
+    balance = np.interp(positions, (BUY_POSITION, SURPLUS_POSITION), band)
+    balance = np.minimum(np.maximum(balance, -export_max), import_max)
+    beyond_buy = np.where(positions <= SELL_POSITION, balance, -export_max)
     return np.where(positions <= BUY_POSITION, import_max, beyond_buy)
 
 
 def clearing_position(
-    curve: Floats, import_max: float = math.inf, export_max: float = math.inf
+    curve: Floats, import_max: float = math.inf, export_max: float = math.inf, band: Band = NO_BAND
 ) -> float:
     """Return the furthest position at which the summed curve is within :func:`exchange_bound`.
 
     The result is 0 if the community cannot keep its import limit at any price.
     """
-    balance = min(max(0.0, -export_max), import_max)
-    if curve[BUY_POSITION] > import_max:
-        return _crossing(curve, import_max, 0, BUY_POSITION)
-    if curve[SELL_POSITION] > balance:
-        return _crossing(curve, balance, BUY_POSITION, SELL_POSITION)
-    return _crossing(curve, -export_max, SELL_POSITION, CURVE_LENGTH - 1)
+    balance = np.interp(np.arange(CURVE_LENGTH), (BUY_POSITION, SURPLUS_POSITION), band)
+    balanced = _crossing(curve - balance, BUY_POSITION, SELL_POSITION)
+    within_export_limit = _crossing(curve + export_max, BUY_POSITION)
+    within_import_limit = _crossing(curve - import_max, 0)
+    return min(max(balanced, within_export_limit), within_import_limit)
 
 
-def _crossing(curve: Floats, bound: float, first: int, last: int) -> float:
-    """Return the furthest position from ``first`` to ``last`` at which the curve is in bounds."""
-    if curve[first] > bound:
+def _crossing(excess: Floats, first: int, last: int = CURVE_LENGTH - 1) -> float:
+    """Return the furthest position from ``first`` to ``last`` without a positive excess."""
+    if excess[first] > 0.0:
         return float(first)
     for knot in range(first + 1, last + 1):
-        if curve[knot] > bound:
-            return float(knot - (curve[knot] - bound) / (curve[knot] - curve[knot - 1]))
+        if excess[knot] > 0.0:
+            return float(knot - excess[knot] / (excess[knot] - excess[knot - 1]))
     return float(last)

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 import numpy as np
 
 from veilgrid import disclosures
-from veilgrid.control.clearing import CURVE_LENGTH, OFFER_LENGTH, exchange_bound
+from veilgrid.control.clearing import CURVE_LENGTH, NO_BAND, OFFER_LENGTH, Band, exchange_bound
 from veilgrid.control.flexibility.terms import exhausted_side
 from veilgrid.control.secure_sums import INPUT_BOUND, INPUT_SCALE, find_violations
 from veilgrid.control.signal import (
@@ -68,6 +68,8 @@ class SignalQuery:
         It scales the forecasts and the expected demands, which are means over the whole interval.
     shortfall_step
         During a request, the step to which an excess over the limits is rounded up and revealed.
+    band
+        The net import at which the community counts as balanced.
     """
 
     input_bounds: Mapping[str, int]
@@ -82,6 +84,7 @@ class SignalQuery:
     share: float = 1.0
     sample_probability: float = 0.0
     shortfall_step: float = 0.0
+    band: Band = NO_BAND
 
 
 class GroupHistory(NamedTuple):
@@ -290,7 +293,8 @@ def _open_position(mpc: Engine, curve: Shares, query: SignalQuery) -> MpcCorouti
     def fits(_intervals: Integers, knots: Integers, offsets: Integers) -> MpcCoroutine[Any]:
         knot, offset = int(knots[0]), int(offsets[0])
         position = knot + offset / SIGNAL_RESOLUTION
-        bound = _SCALE * float(exchange_bound(position, query.import_max, query.export_max))
+        limits = query.import_max, query.export_max
+        bound = _SCALE * float(exchange_bound(position, *limits, query.band))
         if position == 0.0:  # It is the result whether or not the import limit can be kept.
             return np.array([True])
         if abs(bound) > curve.bound:

@@ -24,7 +24,7 @@ from typing import Final, Generic, TypeVar
 
 import numpy as np
 
-from veilgrid.control.clearing import CURVE_LENGTH, OFFER_LENGTH, clearing_position
+from veilgrid.control.clearing import CURVE_LENGTH, NO_BAND, OFFER_LENGTH, Band, clearing_position
 from veilgrid.control.sums import MIN_GROUP_SIZE
 from veilgrid.grid.network import Floats
 
@@ -133,6 +133,7 @@ class LiveSignal(Generic[Member]):
         elapsed_s: float | None = None,
         substation: float | None = None,
         share: float = 1.0,
+        band: Band = NO_BAND,
     ) -> float | None:
         """Return the position of one slot, or None if too few offers are fresh.
 
@@ -152,6 +153,8 @@ class LiveSignal(Generic[Member]):
             The mean net demand that a live meter at the substation expects in this interval.
         share
             The part of the interval that the curves cover, which is less if a request began in it.
+        band
+            The net import at which the community counts as balanced.
         """
         rules, forecasts, connections = self.rules, self.forecasts, self.connections
         fresh = [
@@ -182,5 +185,5 @@ class LiveSignal(Generic[Member]):
         shift *= share
         shift += round(self._generator.normal(0.0, NOISE_STEPS)) * rules.noise_step(remaining)
         self.curve = total[:CURVE_LENGTH] + shift
-        position = clearing_position(self.curve, import_max, export_max)
+        position = clearing_position(self.curve, import_max, export_max, band)
         return math.floor(position * SIGNAL_RESOLUTION) / SIGNAL_RESOLUTION
