@@ -70,12 +70,15 @@ class MaskOptions:
         Redundant rows that are mixed in, as a share of the true ones.
     condition : >= 1
         Condition number of ``R``.
+    variable_scale : > 0
+        The factor by which the masked variables are enlarged, so that their rounding costs less.
     """
 
     has_row_scaling: bool = False
     has_permutation: bool = False
     decoy_share: float = 0.0
     condition: float = CONDITION_NUMBER
+    variable_scale: float = 1.0
 
     @property
     def is_plain(self) -> bool:
@@ -282,7 +285,7 @@ def generate_mask(
     bound_scale = float(np.sqrt(np.mean(problem.bound**2))) if len(problem.bound) else 1.0
     origin = origin + null_basis @ (_normal(randomness, (width,)) * max(bound_scale, 1e-6))
     rows, margin = _published_rows(problem, randomness, options)
-    return Mask(problem, basis, origin, rows, margin)
+    return Mask(problem, basis / options.variable_scale, origin, rows, margin)
 
 
 def _uniform(randomness: Randomness, shape: tuple[int, ...]) -> Floats:

@@ -7,10 +7,12 @@ from typing import Final, NamedTuple
 from veilgrid.coordination.baselines import plan_standalone
 from veilgrid.coordination.neighbour.site_data import SiteData, split_day
 from veilgrid.coordination.neighbour.stopping import NeighbourSettings
+from veilgrid.errors import Finding, InputError
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.ledger.day.client import LedgerMembership, Timeouts
+from veilgrid.masked.neighbour.bids import VARIABLE_SCALE_MAX, variable_scale
 from veilgrid.masked.neighbour.roster import Roster
 from veilgrid.masked.neighbour.site import Site
 from veilgrid.masked.neighbour.validator import Feeder, Validator
@@ -43,11 +45,27 @@ def divide_day(day: Day, limits: Limits) -> DividedDay:
     Raises
     ------
     InputError
-        The constraints of a site are infeasible.
+        The constraints of a site are infeasible, or its costs are too large to be verified.
     """
     standalone = plan_standalone(day).setpoints
     sites = split_day(day, limits, standalone)
+    _check_costs(day.name, sites, standalone)
     return DividedDay(sites, standalone, Feeder([data.profile for data in sites], day.network))
+
+
+def _check_costs(day_name: str, sites: Sequence[SiteData], plans: Sequence[Floats]) -> None:
+    """Raise :class:`InputError` if a site could not prove that its solutions are optimal."""
+    findings = [
+        Finding(
+            f"{day_name}, bus {data.profile.name}",
+            "has device costs that are too large for validators to check its solutions",
+            "check their unit, use a larger unit of currency, or use --scheme neighbour",
+        )
+        for data, standalone in zip(sites, plans, strict=True)
+        if data.profile.is_flexible and variable_scale(data.site, standalone) > VARIABLE_SCALE_MAX
+    ]
+    if findings:
+        raise InputError(findings)
 
 
 def roster_of(

@@ -4,9 +4,13 @@ A masked bid holds the site's problem without any price or penalty, and the reco
 demand, from which the values of each of its lines follow. A plain bid holds the problem itself.
 Both contain the site's stand-alone plan, which must have the net demand and the cost of its
 profile. That ties the bid's load and the level of its costs to what it would pay alone.
+
+A site chooses the numbers of its bid, so no tolerance may grow with them. A solution is accepted
+only if its distance from the optimum, in currency, is within :func:`allowed_error`.
 """
 
 from dataclasses import replace
+from functools import cached_property
 from typing import Final, NamedTuple, Protocol
 
 import msgspec
@@ -34,7 +38,15 @@ from veilgrid.masked.masking.dense_solver import (
     quantise_solution,
 )
 from veilgrid.masked.masking.site_problem import SiteForm, site_form
-from veilgrid.masked.masking.transform import Mask, MaskedProblem, RecoveryRows, generate_mask
+from veilgrid.masked.masking.transform import (
+    CONDITION_NUMBER,
+    QUANTUM,
+    Mask,
+    MaskedProblem,
+    MaskOptions,
+    RecoveryRows,
+    generate_mask,
+)
 from veilgrid.masked.messages import ProblemData
 from veilgrid.masked.neighbour.messages import UsedSolution
 from veilgrid.masked.site import SeedExpander
@@ -52,14 +64,29 @@ RANGE_FACTOR_MAX: Final = 100.0
 It is not one, because the profile only estimates the range of a device without bounds.
 """
 
-PLAUSIBILITY_TOLERANCE: Final = 1e-4
-"""How much worse than the forecast a solution may be, relative to the profile and the prices."""
+ERROR_CURRENCY: Final = 0.01
+ERROR_RANGE_SHARE: Final = 1e-5
+ERROR_POWER_PU: Final = 1e-6
+"""The allowed error: this amount, plus the value of this share of the range and of this power."""
+
+VIOLATION_MAX: Final = 2e-8
+"""How far a masked solution may be outside a constraint. Its variables are multiples of 1e-9."""
+
+VARIABLE_SCALE_MAX: Final = 1000.0
+"""The largest enlargement of masked variables at which the solvers still reach that tolerance."""
+
+ROUNDING: Final = 1e-12
+"""A bound on the rounding errors of a sum, relative to the magnitude of its terms."""
 
 FORECAST_TOLERANCE: Final = 1e-5
 """How far a bid's stand-alone plan may be from its limits and, relatively, from the profile."""
 
-OBJECTIVE_TOLERANCE: Final = 1e-8
-"""How much a plain solution may cost more than the validator's own, relative to its terms."""
+
+class BoundedSolution(NamedTuple):
+    """A solution's values, and a bound on their distance from the bid's optimum, in currency."""
+
+    values: LocalSolution
+    error: float
 
 
 class Bid(Protocol):
@@ -72,30 +99,40 @@ class Bid(Protocol):
 
     def evaluate(
         self, request: SolveRequest, variables: bytes, multipliers: bytes
-    ) -> LocalSolution | None:
-        """Return the net demand and the cost of an optimal solution, and None for any other."""
+    ) -> BoundedSolution | None:
+        """Return the values and the error of a solution, or None if it is not feasible."""
         ...
 
 
-def is_plausible(
-    profile: SiteProfile, request: SolveRequest, solution: LocalSolution, share: float = 1.0
-) -> bool:
-    """Check a solution against public numbers only, whatever the scale of its bid.
+def allowed_error(profile: SiteProfile, request: SolveRequest) -> float:
+    """Return how far from optimal a solution may be, in currency. It depends on no bid."""
+    power = ERROR_RANGE_SHARE * _reach(profile) + ERROR_POWER_PU
+    return ERROR_CURRENCY + power * float(np.abs(request.price).sum())
 
-    It must stay near the site's range, and be no worse than the forecast, which every bid allows.
-    The latter caps the loss for which a site can claim a make-whole payment. ``share`` is the
-    share of the validators' tolerance that applies.
+
+def is_accurate(
+    profile: SiteProfile, request: SolveRequest, solution: BoundedSolution, share: float = 1.0
+) -> bool:
+    """Check a solution and its error against public numbers.
+
+    It must also stay near the site's range, and be no worse than the forecast, which caps the loss
+    for which a site can claim a make-whole payment. ``share`` is the share of the validators'
+    tolerances that applies.
     """
-    reach = max(profile.power_range_pu, float(np.abs(profile.forecast).max()))
-    distance = np.abs(solution.demand - profile.forecast).max()
-    forecast = _objective_terms(request, LocalSolution(profile.forecast, profile.forecast_cost))
-    scale = 1.0 + np.abs(forecast).sum() + reach * np.abs(request.price).sum()
-    excess = _objective_terms(request, solution).sum() - forecast.sum()
+    values = solution.values
+    tolerance = share * allowed_error(profile, request)
+    distance = np.abs(values.demand - profile.forecast).max()
+    forecast = LocalSolution(profile.forecast, profile.forecast_cost)
     return bool(
-        distance <= share * RANGE_FACTOR_MAX * reach
-        and abs(solution.device_cost) <= share * COST_MAX
-        and excess <= share * PLAUSIBILITY_TOLERANCE * scale
+        solution.error <= tolerance
+        and _objective(request, values) - _objective(request, forecast) <= tolerance
+        and distance <= share * RANGE_FACTOR_MAX * _reach(profile)
+        and abs(values.device_cost) <= share * COST_MAX
     )
+
+
+def _reach(profile: SiteProfile) -> float:
+    return max(profile.power_range_pu, float(np.abs(profile.forecast).max()))
 
 
 def verified_solution(
@@ -108,10 +145,9 @@ def verified_solution(
         if demand is None or solution is None:
             return None
         stated = LocalSolution(demand, used.device_cost)
-        is_valid = (
-            is_plausible(profile, request, stated)
-            and is_close_to_expected(solution.demand, demand)
-            and is_close_to_expected(np.array([solution.device_cost]), np.array([used.device_cost]))
+        error = solution.error + abs(used.device_cost - solution.values.device_cost)
+        is_valid = is_close_to_expected(solution.values.demand, demand) and is_accurate(
+            profile, request, BoundedSolution(stated, error)
         )
     return stated if is_valid else None
 
@@ -129,18 +165,25 @@ class _StoredMaskedBid(msgspec.Struct, frozen=True):
     recovery_offset: bytes
     cost_at_zero: float
     standalone: bytes
+    radius: float
 
 
 class MaskedBid:
     """A masked problem with the recovery rows of the net demand, P before Q.
 
-    ``cost_at_zero`` is the cost of the devices where all masked variables are zero, and
-    ``standalone`` is the masked stand-alone plan.
+    ``cost_at_zero`` is the cost of the devices where all masked variables are zero, ``standalone``
+    is the masked stand-alone plan, and ``radius`` bounds the norm of every solution.
     """
 
     def __init__(
-        self, problem: MaskedProblem, rows: RecoveryRows, cost_at_zero: float, standalone: Floats
+        self,
+        problem: MaskedProblem,
+        rows: RecoveryRows,
+        cost_at_zero: float,
+        standalone: Floats,
+        radius: float,
     ) -> None:
+        self.radius = radius
         self.standalone = standalone
         self.problem = problem
         self.rows = rows
@@ -157,6 +200,7 @@ class MaskedBid:
             recovery_offset=encode_doubles(self.rows.offset),
             cost_at_zero=self.cost_at_zero,
             standalone=encode_doubles(self.standalone),
+            radius=self.radius,
         )
         return msgspec.msgpack.encode(stored)
 
@@ -179,10 +223,13 @@ class MaskedBid:
             return None
         rows = RecoveryRows(matrix=matrix, offset=offset)
         with np.errstate(all="ignore"):
-            bid = cls(with_linear(problem, linear), rows, stored.cost_at_zero, standalone)
+            bid = cls(
+                with_linear(problem, linear), rows, stored.cost_at_zero, standalone, stored.radius
+            )
             excess = problem.matrix @ standalone - problem.bound
             is_valid = (
                 _is_convex(problem.quadratic)
+                and np.linalg.norm(standalone) <= stored.radius <= COST_MAX
                 and bool((excess <= FORECAST_TOLERANCE * problem.row_norms).all())
                 and _is_forecast(profile, bid._values(standalone))
             )
@@ -211,18 +258,59 @@ class MaskedBid:
 
     def evaluate(
         self, request: SolveRequest, variables: bytes, multipliers: bytes, share: float = 1.0
-    ) -> LocalSolution | None:
+    ) -> BoundedSolution | None:
         """Check the conditions of optimality, within a share of the validators' tolerances."""
-        if len(variables) % 8 or len(multipliers) % 8:
+        solution = decode_vectors(variables, multipliers)
+        if solution is None:
             return None
-        solution = DenseSolution(
-            y=np.frombuffer(variables, dtype="<i8"),
-            multipliers=np.frombuffer(multipliers, dtype="<i8"),
-        )
-        residuals = certificate(self.masked_problem(request), solution)
-        if not residuals.is_accepted(share * PRIMAL_MAX, share * DUAL_MAX, share * GAP_MAX):
+        problem = self.masked_problem(request)
+        residuals = certificate(problem, solution)
+        if not residuals.is_accepted(share * VIOLATION_MAX, share * DUAL_MAX, share * GAP_MAX):
             return None
-        return self._values(solution.values)
+        y = solution.values
+        if not np.linalg.norm(y) <= self.radius:
+            return None
+        error = self._error(problem, y, np.asarray(solution.multipliers * QUANTUM))
+        return BoundedSolution(self._values(y), error + ROUNDING * self._magnitude(request))
+
+    def _error(self, problem: MaskedProblem, y: Floats, multipliers: Floats) -> float:
+        """Bound by how much any point that validators could accept is cheaper than ``y``.
+
+        These points are within the radius and violate no row by more than its tolerance, so the
+        bid has fixed them before any price was known. The bound is weak duality over that set.
+        """
+        gradient = problem.quadratic @ y + problem.linear + problem.matrix.T @ multipliers
+        widening = (VIOLATION_MAX + ROUNDING * self.radius) * problem.row_norms
+        slack = problem.bound + widening - problem.matrix @ y
+        return float(2.0 * self.radius * np.linalg.norm(gradient) + multipliers @ slack)
+
+    def _magnitude(self, request: SolveRequest) -> float:
+        """Bound the terms of the objective, in which a site could hide costs behind rounding."""
+        demand = self._demand_magnitude
+        price = np.linalg.norm(request.price) + np.linalg.norm(request.curvature) * demand
+        return float(self._cost_magnitude + price * demand)
+
+    @cached_property
+    def _demand_magnitude(self) -> float:
+        rows = self.rows
+        return float(np.linalg.norm(rows.matrix) * self.radius + np.linalg.norm(rows.offset))
+
+    @cached_property
+    def _cost_magnitude(self) -> float:
+        """The quadratic part also covers the concavity that :func:`_is_convex` lets pass."""
+        diameter = 2.0 * self.radius
+        linear = np.linalg.norm(self.problem.linear) * diameter
+        quadratic = np.linalg.norm(self.problem.quadratic) * diameter**2
+        return float(abs(self.cost_at_zero) + linear + quadratic)
+
+
+def decode_vectors(variables: bytes, multipliers: bytes) -> DenseSolution | None:
+    """Return a masked solution, or None if the bytes are not two vectors of integers."""
+    if len(variables) % 8 or len(multipliers) % 8:
+        return None
+    return DenseSolution(
+        y=np.frombuffer(variables, dtype="<i8"), multipliers=np.frombuffer(multipliers, dtype="<i8")
+    )
 
 
 def _is_forecast(profile: SiteProfile, plan: LocalSolution) -> bool:
@@ -234,11 +322,11 @@ def _is_forecast(profile: SiteProfile, plan: LocalSolution) -> bool:
 
 def _is_convex(quadratic: Floats) -> bool:
     """Return whether a matrix is symmetric and, up to rounding, positive semidefinite."""
-    size = float(np.abs(quadratic).max())
+    size = float(np.linalg.norm(quadratic))
     if not np.array_equal(quadratic, quadratic.T) or size > COST_MAX:
         return False
     try:
-        linalg.cholesky(quadratic + (1e-9 * size or 1.0) * np.eye(len(quadratic)))
+        linalg.cholesky(quadratic + (ROUNDING * size or 1.0) * np.eye(len(quadratic)))
     except linalg.LinAlgError:
         return False
     return True
@@ -289,15 +377,41 @@ def _masked_point(mask: Mask, x: Floats) -> Floats:
 def mask_site(site: Site, standalone: Floats, seed: bytes) -> MaskedSite:
     """Mask a site's problem and its stand-alone set-points with the key from a secret seed."""
     form = site_form(site, 1.0, 1.0)  # Any penalties make both net demands variables.
-    mask = generate_mask(
-        replace(form.problem, quadratic=form.unpenalised_quadratic), SeedExpander(seed)
-    )
+    scale = variable_scale(site, standalone)
+    problem = replace(form.problem, quadratic=form.unpenalised_quadratic)
+    mask = generate_mask(problem, SeedExpander(seed), MaskOptions(variable_scale=scale))
     x = np.concatenate([standalone, site.demand_p(standalone), site.demand_q(standalone)])
     y = _masked_point(mask, x)
     origin = mask.recover(np.zeros_like(y))
     cost_at_zero = site.cost(origin[: form.setpoint_count])
-    bid = MaskedBid(mask.masked_problem(), mask.recovery_rows_for(form.coupling), cost_at_zero, y)
-    return MaskedSite(form, mask, bid)
+    # Apart from the scale, masking stretches a vector by at most the root of the condition number.
+    radius = float(np.linalg.norm(y)) + scale * np.sqrt(CONDITION_NUMBER) * _diameter(site, x)
+    rows = mask.recovery_rows_for(form.coupling)
+    return MaskedSite(
+        form, mask, MaskedBid(mask.masked_problem(), rows, cost_at_zero, y, float(radius))
+    )
+
+
+def variable_scale(site: Site, standalone: Floats) -> float:
+    """Return the scale at which the rounding of masked variables does not matter.
+
+    The site's own costs then use at most a tenth of the allowed error, and a site that is small
+    against the base power has as many digits as a large one.
+    """
+    marginal_costs = float(np.abs(site.linear + site.quadratic * standalone).sum())
+    for_costs = 2.0 * VIOLATION_MAX * marginal_costs / (0.1 * ERROR_CURRENCY)
+    width = float((site.upper - site.lower).max()) or 1.0
+    for_size = min(0.2 / width, VARIABLE_SCALE_MAX)
+    return max(1.0, for_costs, for_size)
+
+
+def _diameter(site: Site, standalone: Floats) -> float:
+    """Bound the distance between two plans of a site, as vectors of set-points and net demands."""
+    width = site.upper - site.lower
+    unbounded = RANGE_FACTOR_MAX * (float(np.abs(standalone).max()) or 1.0)
+    width = np.where(np.isfinite(width), width, unbounded)
+    demand = np.concatenate([abs(site.inject_p) @ width, abs(site.inject_q) @ width])
+    return float(np.linalg.norm(np.concatenate([width, demand])))
 
 
 class PlainBid:
@@ -338,22 +452,24 @@ class PlainBid:
         request: SolveRequest,
         variables: bytes,
         multipliers: bytes,  # noqa: ARG002 - a plain solution has none
-    ) -> LocalSolution | None:
-        """Check that the set-points are feasible and cost no more than the optimum."""
+    ) -> BoundedSolution | None:
+        """Check that the set-points are feasible, and compare them with the optimum."""
         x = decode_checked_doubles(variables, len(self.site.linear))
         solution = None if x is None else self._values(x)
         if solution is None:
             return None
-        terms = _objective_terms(request, solution)
         try:
-            best = _objective_terms(request, self.solver.solve(request))
+            best = self.solver.solve(request)
         except Exception:  # noqa: BLE001 - the site's own solver, the same one, had no solution
             return None
-        tolerance = OBJECTIVE_TOLERANCE * max(1.0, float(np.abs(best).sum()))
-        return solution if terms.sum() <= best.sum() + tolerance else None
+        # A cheaper solution is wrong too, because it lives on the tolerance of the constraints.
+        difference = abs(_objective(request, solution) - _objective(request, best))
+        shift = solution.demand - best.demand
+        distance = float((shift * (request.curvature @ shift)).sum()) / 2.0
+        return BoundedSolution(solution, difference + distance + ROUNDING * abs(best.device_cost))
 
 
-def _objective_terms(request: SolveRequest, solution: LocalSolution) -> Floats:
+def _objective(request: SolveRequest, solution: LocalSolution) -> float:
     demand = solution.demand
     price = request.price + request.curvature @ demand / 2.0
-    return np.append(price * demand, solution.device_cost)
+    return float((price * demand).sum() + solution.device_cost)

@@ -262,8 +262,8 @@ class Replay:
 
     def _blame_sender(self, identity: MessageId) -> None:
         reason = (
-            f"its message {identity.index + 1} to {identity.receiver} does not follow from its "
-            "inputs"
+            f"what it sent to bus {identity.receiver} does not follow from its bid and the "
+            "messages that it had received"
         )
         self.falsifiers.setdefault(self.hosts.site_of[identity.sender], reason)
 
@@ -279,7 +279,7 @@ class Replay:
             self._solutions.pop(key),
         )
         if solution is None:
-            reason = f"its solution {index + 1} is not optimal for its registered bid"
+            reason = f"its local solution number {index + 1} is not optimal for its registered bid"
             self.falsifiers.setdefault(client_of(bus), reason)
         else:
             self._events.append((bus, Computed(request.job, solution)))

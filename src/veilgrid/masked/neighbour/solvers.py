@@ -24,9 +24,16 @@ from veilgrid.machine import (
     SetTimer,
     TimerFired,
 )
+from veilgrid.masked.masking.dense_solver import certificate, is_acceptable
 from veilgrid.masked.masking.transform import MaskedProblem
 from veilgrid.masked.messages import BEST_RESPONSE, PROXIMAL, FetchProblem, SolutionMessage
-from veilgrid.masked.neighbour.bids import MaskedSite, PlainBid, is_plausible, problem_data
+from veilgrid.masked.neighbour.bids import (
+    MaskedSite,
+    PlainBid,
+    decode_vectors,
+    is_accurate,
+    problem_data,
+)
 from veilgrid.masked.neighbour.messages import MaskedTask, WrongSolution
 from veilgrid.masked.neighbour.worker import OWN_TOLERANCE_SHARE
 from veilgrid.masked.task import make_task
@@ -189,7 +196,7 @@ class OutsourcedSolver:
         self._task = MaskedTask(task, problem.digest, encode_doubles(problem.linear))
         self._is_retry_due = False
         if worker == self._site:
-            return [Compute(task, _solve_alone, (self.masked, request))]
+            return [Compute(task, _solve_alone, (self.masked, self._profile, request))]
         timeout_ns = self._membership.timeouts.worker_ns
         return [Send(NodeId(worker), self._task), SetTimer(WORKER_TIMER, timeout_ns)]
 
@@ -201,19 +208,20 @@ class OutsourcedSolver:
     def _check(
         self, open_request: _OpenRequest, task: MaskedTask, message: SolutionMessage
     ) -> list[Effect] | Solved:
-        def evaluate(share: float) -> LocalSolution | None:
-            with np.errstate(all="ignore"):
-                return self.masked.bid.evaluate(
-                    open_request.request, message.variables, message.multipliers, share
-                )
-
         worker = task.task.worker
-        values = evaluate(WORKER_TOLERANCE_SHARE)
-        if values is not None and is_plausible(
-            self._profile, open_request.request, values, WORKER_TOLERANCE_SHARE
-        ):
-            return self._finish(Solved(message.variables, message.multipliers, values))
-        if not message.variables or evaluate(1.0) is not None:  # Declined, or only inaccurate.
+        vectors = message.variables, message.multipliers
+        solved = _accepted(
+            self.masked, self._profile, open_request.request, *vectors, WORKER_TOLERANCE_SHARE
+        )
+        if solved is not None:
+            return self._finish(solved)
+        solution = decode_vectors(*vectors)
+        with np.errstate(all="ignore"):
+            is_only_inaccurate = solution is not None and is_acceptable(
+                certificate(open_request.problem, solution)
+            )
+        has_declined = not message.variables
+        if has_declined or is_only_inaccurate:
             return self._pass_over(open_request, worker)
         self.wrong.add(worker)
         proof = WrongSolution(task, problem_data(open_request.problem), message)
@@ -223,12 +231,27 @@ class OutsourcedSolver:
         ]
 
 
-def _solve_alone(masked: MaskedSite, request: SolveRequest) -> Solved | None:
+def _accepted(
+    masked: MaskedSite,
+    profile: SiteProfile,
+    request: SolveRequest,
+    variables: bytes,
+    multipliers: bytes,
+    share: float,
+) -> Solved | None:
+    """Check a solution as a validator does, within a share of its tolerances."""
+    with np.errstate(all="ignore"):
+        solution = masked.bid.evaluate(request, variables, multipliers, share)
+        if solution is None or not is_accurate(profile, request, solution, share):
+            return None
+    return Solved(variables, multipliers, solution.values)
+
+
+def _solve_alone(masked: MaskedSite, profile: SiteProfile, request: SolveRequest) -> Solved | None:
     """Solve without a worker; return None if a falsified message has made that impossible."""
     with np.errstate(all="ignore"), suppress(ValueError, SolverFailed):
         solution = masked.solve(request)
         variables = solution.y.astype("<i8").tobytes()
         multipliers = solution.multipliers.astype("<i8").tobytes()
-        values = masked.bid.evaluate(request, variables, multipliers, OWN_TOLERANCE_SHARE)
-        return None if values is None else Solved(variables, multipliers, values)
+        return _accepted(masked, profile, request, variables, multipliers, OWN_TOLERANCE_SHARE)
     return None
