@@ -3,15 +3,22 @@
 import json
 from dataclasses import replace
 
+import numpy as np
 import pytest
 from click.testing import CliRunner
 
 from tests.support.short_day import six_bus_hours
+from tests.support.small_feeder import small_scenario
 from veilgrid.cli import cli
 from veilgrid.coordination.baselines import plan_central, plan_standalone
+from veilgrid.coordination.outcome import RunStatus
 from veilgrid.errors import InputError
+from veilgrid.grid.day import Day
+from veilgrid.grid.lindistflow import Limits
+from veilgrid.masked.neighbour.scheme import fix_at_setpoints
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
+from veilgrid.plan.settlement import Account, settle
 from veilgrid.scenario.folders import open_scenario, save_scenario
 
 
@@ -64,6 +71,48 @@ def test_an_excluded_site_pays_as_if_alone_and_nobody_else_loses(bus: int) -> No
     assert plan.settlement.is_rational
     assert plan.settlement.rent == pytest.approx(plan.settlement.rent_expected, abs=10_000)
     assert_lines_net_to_payments(plan)
+
+
+def congested_day(seed: int) -> Day:
+    """Return a day whose stand-alone plans violate the voltage limit, at a high cost of relief."""
+    random = np.random.default_rng(seed)
+    scenario = small_scenario(voltage_min_pu=random.uniform(0.975, 0.99))
+    first, battery, last = scenario.devices
+    devices = (
+        replace(first, cost_linear=random.uniform(35.0, 300.0)),
+        replace(battery, cost_quadratic=random.uniform(5.0, 50.0)),
+        replace(last, cost_linear=random.uniform(110.0, 600.0)),
+    )
+    load = scenario.load_p_mw * random.uniform(0.5, 1.5, scenario.load_p_mw.shape)
+    return replace(scenario, devices=devices, load_p_mw=load, load_q_mvar=0.3 * load).day()
+
+
+def accounts_without(day: Day, excluded: tuple[int, ...]) -> tuple[Account, ...] | None:
+    alone = plan_standalone(day).setpoints
+    held = fix_at_setpoints(day, {bus: alone[bus] for bus in excluded})
+    plan = plan_central(held, Limits.of(day.network))
+    if plan.status is not RunStatus.CONVERGED:
+        return None
+    prices = plan.price_p, plan.price_q
+    return settle(day, plan.setpoints, alone, *prices, 0.0, excluded=excluded).accounts
+
+
+def test_refusing_does_not_pay_where_the_community_costs_more_than_standing_alone() -> None:
+    losing_count = 0
+    for seed in range(25):
+        day = congested_day(seed)
+        together = accounts_without(day, ())
+        for bus in range(1, 5) if together else ():
+            refused = accounts_without(day, (bus,))
+            if refused is None:  # The limit cannot be kept without this site.
+                continue
+            losing_count += not together[bus].is_rational
+            assert refused[bus].cost >= together[bus].cost - 1_000, (seed, bus)
+            assert refused[bus].cost >= refused[bus].cost_alone - 1
+            assert sum(account.payment for account in refused) == 0
+            if refused[bus].made_whole:
+                assert all(account.cost >= account.cost_alone - 10 for account in refused[1:])
+    assert losing_count >= 20
 
 
 def test_compare_gives_the_coordination_to_the_schemes_that_have_it(tmp_path) -> None:

@@ -7,8 +7,9 @@ from hypothesis import assume, example, given, settings
 from hypothesis import strategies as st
 
 from veilgrid.coordination.baselines import plan_central, plan_standalone
+from veilgrid.coordination.make_whole import make_whole
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.plan.settlement import MICRO, make_whole, settle
+from veilgrid.plan.settlement import MICRO, settle
 from veilgrid.scenario.folders import open_scenario
 
 GAINS = st.lists(st.integers(-(10**15), 10**15) | st.integers(-3, 3), min_size=1, max_size=60)

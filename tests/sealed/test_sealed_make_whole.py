@@ -9,9 +9,10 @@ from hypothesis import strategies as st
 
 from tests.sealed.test_sealed_certificate import Prepared, prepared_of
 from tests.support.sealed_days import small
+from veilgrid.coordination.make_whole import make_whole
 from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.field.fields import decode
-from veilgrid.plan.settlement import MICRO, make_whole, to_micro_units
+from veilgrid.plan.settlement import MICRO, to_micro_units
 from veilgrid.sealed.proofs.bid import split_into_parts
 from veilgrid.sealed.proofs.kkt import COST_BITS
 from veilgrid.sealed.proofs.make_whole import AMOUNT_BITS, Payments, apply_make_whole

@@ -1,6 +1,6 @@
 """Make-whole payments, in integers, so that every participant computes the same ones."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 
 def make_whole(gains: Sequence[int], rent: int) -> list[int]:
@@ -30,3 +30,29 @@ def make_whole(gains: Sequence[int], rent: int) -> list[int]:
         contribution - (covered * amount // total_loss if amount else 0)
         for contribution, amount in zip(contributions, losses, strict=True)
     ]
+
+
+def make_whole_without(
+    gains: Sequence[int], rent: int, underpayments: Mapping[int, int]
+) -> list[int]:
+    """Return the additional payments of a day from which sites were excluded [coordination 12].
+
+    An excluded site pays the tariff for its stand-alone plan. If the stand-alone plans together
+    violate the network's limits, the others may lose more than the rent and all gains can cover.
+    The excluded sites then pay first, up to the value of their plans at the nodal prices.
+
+    Parameters
+    ----------
+    gains, rent
+        As for :func:`make_whole`. The gains of excluded sites are ignored.
+    underpayments : micro-units
+        By excluded site, the value of its plan at the nodal prices minus its cost at the tariff.
+    """
+    gains = [0 if site in underpayments else gain for site, gain in enumerate(gains)]
+    liabilities = [max(underpayments.get(site, 0), 0) for site in range(len(gains))]
+    total_liability = sum(liabilities)
+    uncovered = max(-sum(gains) - rent, 0)
+    charged = min(uncovered, total_liability)
+    charges = [charged * amount // total_liability if amount else 0 for amount in liabilities]
+    adjustments = make_whole(gains, rent + sum(charges))
+    return [charge + adjustment for charge, adjustment in zip(charges, adjustments, strict=True)]

@@ -6,7 +6,7 @@ with the upstream grid; what is left over is the congestion rent. Payments of al
 sum to zero, and costs of all sites to the cost of the plan.
 
 Where limits bind, marginal prices can leave some sites worse off than stand-alone operation
-(``alone``) although the community saves. Make-whole payments (:func:`make_whole`) correct that.
+(``alone``) although the community saves. Make-whole payments correct that.
 They are part of the settlement unless the rule ``marginal`` is requested.
 
 A site that was excluded from the plan pays the tariff for its forecast, as if it stood alone, so
@@ -19,7 +19,7 @@ from typing import Final, Literal
 
 import numpy as np
 
-from veilgrid.coordination.make_whole import make_whole
+from veilgrid.coordination.make_whole import make_whole_without
 from veilgrid.coordination.neighbour.answer import LinePayment, route_payments
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
@@ -122,18 +122,27 @@ def settle(
     rule
         Whether sites that would lose are made whole.
     excluded
-        The buses of the sites that are charged as if they stood alone. They neither receive nor
-        fund make-whole payments.
+        The buses of the sites that are charged as if they stood alone. They receive no make-whole
+        payments, and fund only those that nobody else can.
     """
     demand_p, demand_q = day.demands(setpoints)
     marginal_payments = (price_p * demand_p + price_q * demand_q).sum(axis=1)
+    underpayments = {}
     for bus in excluded:
         charge = day.exchange_cost(demand_p[bus])
+        underpayments[bus] = to_micro_units(float(marginal_payments[bus]) - charge)
         rent_expected += charge - float(marginal_payments[bus])
         marginal_payments[bus] = charge
     exchange = day.exchange_cost(demand_p.sum(axis=0))
     return _build_accounts(
-        day, setpoints, setpoints_alone, marginal_payments, exchange, rent_expected, rule, excluded
+        day,
+        setpoints,
+        setpoints_alone,
+        marginal_payments,
+        exchange,
+        rent_expected,
+        rule,
+        underpayments,
     )
 
 
@@ -228,11 +237,12 @@ def _build_accounts(
     exchange: float,
     rent_expected: float,
     rule: SettlementRule | list[int],
-    excluded: Collection[int] = (),
+    underpayments: Mapping[int, int] | None = None,
 ) -> Settlement:
     """Build the accounts from the marginal payments (bus,) and the cost of the exchange.
 
     ``rule`` is a settlement rule, or the final payment of each site in micro-units.
+    ``underpayments`` belong to the excluded sites; see :func:`make_whole_without`.
     """
     demand_alone, _ = day.demands(setpoints_alone)
     site_costs = [
@@ -252,9 +262,7 @@ def _build_accounts(
                 costs_alone, site_costs, payments, strict=True
             )
         ]
-        for bus in excluded:
-            gains[bus] = 0
-        adjustments = make_whole(gains, rent)
+        adjustments = make_whole_without(gains, rent, underpayments or {})
     elif rule != "marginal":
         adjustments = [final - payment for final, payment in zip(rule, payments, strict=True)]
     payments = [

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from veilgrid.coordination.make_whole import make_whole
+from veilgrid.coordination.make_whole import make_whole_without
 from veilgrid.coordination.neighbour.answer import MICRO, LinePayment, SiteAnswer, route_payments
 from veilgrid.coordination.neighbour.site_data import SiteProfile, Supply
 from veilgrid.coordination.neighbour.stopping import exchange_cost
@@ -127,17 +127,22 @@ def _settle(
     """Return the payments by line, and each site's payment after make-whole payments.
 
     A site that takes part never pays more than alone unless the community loses, and an excluded
-    one pays exactly that. The substation receives the balance and pays the supplier.
+    one never pays less. The substation receives the balance and pays the supplier.
     """
     root, supply = next(
         (bus, profile.upstream)
         for bus, profile in enumerate(profiles)
         if isinstance(profile.upstream, Supply)
     )
-    payments, gains = [], []
-    for profile, answer in zip(profiles, answers, strict=True):
+    payments = []
+    gains = []
+    underpayments = {}
+    for bus, (profile, answer) in enumerate(zip(profiles, answers, strict=True)):
         bill_alone = round(MICRO * exchange_cost(supply, profile.forecast[0]))
-        payment = bill_alone if profile.name in excluded else answer.payment
+        payment = answer.payment
+        if profile.name in excluded:
+            underpayments[bus] = payment - bill_alone
+            payment = bill_alone
         device_saving = round(MICRO * profile.forecast_cost) - round(MICRO * answer.device_cost)
         payments.append(payment)
         gains.append(device_saving + bill_alone - payment)
@@ -146,7 +151,7 @@ def _settle(
         {profile.name: payment for profile, payment in zip(profiles, payments, strict=True)},
     )
     rent = sum(payments) - round(MICRO * exchange_cost(supply, answers[root].flow[0]))
-    adjustments = make_whole(gains, rent)
+    adjustments = make_whole_without(gains, rent, underpayments)
     payments = [payment + extra for payment, extra in zip(payments, adjustments, strict=True)]
     payments[root] -= sum(payments)
     return lines, payments
