@@ -18,12 +18,11 @@ from veilgrid.community.daily.messages import DailyInputs, OperatorInputs
 from veilgrid.community.daily.public_parameters import build_public_parameters, make_declaration
 from veilgrid.community.daily.rules import with_planning_prices
 from veilgrid.community.daily.store import save_record, settings_for_run
-from veilgrid.community.envelopes import derive_envelopes, exchange_limits_at, save_envelopes
+from veilgrid.community.envelopes import exchange_limits_at
 from veilgrid.community.gate_closure import PlanningRun
 from veilgrid.community.settings import read_settings
 from veilgrid.control.bid import convex_bid, with_sharing_rules
-from veilgrid.control.day_ahead import error_block_length
-from veilgrid.control.envelope import aggregate_positions
+from veilgrid.control.envelope import aggregate_positions, error_block_length
 from veilgrid.control.sums import CleartextAggregator
 from veilgrid.control.terms import SharingRules
 from veilgrid.coordination.baselines import (
@@ -43,6 +42,7 @@ from veilgrid.home.day_files import (
     store_plan,
 )
 from veilgrid.home.devices.site_signals import envelope_path, read_envelopes
+from veilgrid.home.envelopes import derive_envelopes, save_envelopes
 from veilgrid.home.planned_day import controlled_runs, load_planned_day
 from veilgrid.node.role import site_plan_json
 from veilgrid.node.sealed_inputs import read_sealed_inputs

@@ -6,9 +6,10 @@ import numpy as np
 import pytest
 
 from tests.support.community import veilgrid
-from veilgrid.community.daily.calendar import horizon_on, scenario_on
+from veilgrid.community.daily.calendar import horizon_on
 from veilgrid.community.gate_closure import PlanningRun
 from veilgrid.community.settings import read_settings
+from veilgrid.feeds.day_tables import scenario_on
 from veilgrid.home.day_files import snapshot_at_gate_closure, tariff_warnings
 from veilgrid.node.sealed_inputs import read_sealed_inputs
 from veilgrid.scenario.folders import open_scenario

@@ -15,7 +15,6 @@ import pytest
 
 from tests.support.community import PARTIES, Community
 from veilgrid.admin.next_day import set_toml_keys
-from veilgrid.community.daily import sources
 from veilgrid.community.daily.derive import encode_declaration, run_topic
 from veilgrid.community.daily.messages import (
     DailyInputs,
@@ -36,7 +35,6 @@ from veilgrid.community.daily.store import (
 )
 from veilgrid.community.envelopes import exchange_limits_at
 from veilgrid.community.gate_closure import PlanningRun
-from veilgrid.community.http_client import ErrorResponse
 from veilgrid.community.log.records import (
     Close,
     Join,
@@ -49,6 +47,8 @@ from veilgrid.community.log.records import (
 )
 from veilgrid.community.state import DAILY_INPUTS, PLANS, MemoryDisk
 from veilgrid.errors import RunAborted
+from veilgrid.feeds import sources
+from veilgrid.feeds.http_client import ErrorResponse
 from veilgrid.grid.lindistflow import linear_flows
 from veilgrid.node.role import session_name
 from veilgrid.node.sealed_roles import _day_config

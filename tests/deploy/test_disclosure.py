@@ -27,8 +27,9 @@ from tests.support.disclosures import manual_table, record_openings
 from tests.support.sealed_days import run_cast, run_day, small
 from tests.support.sum_services import offer_mw
 from veilgrid import disclosures
+from veilgrid.admin.operator import bill_operator
 from veilgrid.billing import program as billing_program
-from veilgrid.community.billing import bill_client, bill_operator, bill_party
+from veilgrid.community.billing import bill_client, bill_party
 from veilgrid.community.billing.bill_messages import BillDelivery, BillInput
 from veilgrid.community.billing.bills import Note
 from veilgrid.community.recipients import forbidden_parts

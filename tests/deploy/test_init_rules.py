@@ -8,10 +8,10 @@ from click.testing import CliRunner
 from tests.support.community import veilgrid
 from veilgrid.cli.deploy.init import init
 from veilgrid.community.daily.billing_rules import billing_rules, sharing_rules
-from veilgrid.community.daily.sources import read_inputs_file
 from veilgrid.community.settings import read_deployment
 from veilgrid.control.terms import SharingRules
 from veilgrid.errors import InputError
+from veilgrid.feeds.sources import read_inputs_file
 from veilgrid.scenario.folders import open_scenario
 
 

@@ -18,6 +18,7 @@ from tests.support.changing_community import ChangingCommunity, create_hosts
 from tests.support.community import veilgrid
 from tests.support.log_world import LogWorld, entry, settings_of
 from veilgrid.admin.enrolment import make_request, privacy_losses, write_bundles
+from veilgrid.admin.founding import founding_record
 from veilgrid.admin.members.admission import (
     Admission,
     decode_admission,
@@ -37,11 +38,11 @@ from veilgrid.admin.members.membership import admit_invited, invite_members, inv
 from veilgrid.admin.members.port import Request, call_operator, sign
 from veilgrid.admin.members.service import check_edits
 from veilgrid.admin.preflight import check_files
-from veilgrid.community.founding import founding_record
 from veilgrid.community.log.folder import export, log_id, read_state
 from veilgrid.community.log.records import ChangeCharter, Charter, Found, Propose, digest
 from veilgrid.community.settings import read_deployment, read_settings
 from veilgrid.errors import InputError, SetupError, Unreachable
+from veilgrid.feeds.mqtt import configured_broker
 from veilgrid.runtime.audit_log import fresh_signer
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.secret import Secret
@@ -85,7 +86,7 @@ def test_the_printed_commands_make_members_who_are_in_the_next_plan(
     for _ in range(2):  # A login is added to a broker that had none.
         veilgrid(*commands[0], *login)
     Path("password").unlink()
-    broker = Host.open(Path("home-2")).main.broker
+    broker = configured_broker(Host.open(Path("home-2")).main)
     assert (broker.address, broker.user, broker.password) == ("127.0.0.1:1883", "zoë", "sesame")
     assert Path("home-2/keys/home-2-site.mqtt-password").stat().st_mode & 0o077 == 0
     assert settings[0].file.status != settings[1].file.status

@@ -16,12 +16,12 @@ from prometheus_client import CollectorRegistry
 
 from tests.support.community import Community, veilgrid
 from tests.support.free_ports import free_ports
+from veilgrid.admin.founding import founding_record
 from veilgrid.admin.maintenance import Maintenance, background_maintenance, renew_certificate
 from veilgrid.admin.next_day import set_toml_keys
 from veilgrid.admin.preflight import check_files
 from veilgrid.admin.service_files import write_services
 from veilgrid.committee.server.node import current_queries
-from veilgrid.community.founding import founding_record
 from veilgrid.community.gate_closure import PlanningRun
 from veilgrid.community.settings import read_settings
 from veilgrid.community.state import JOURNALS, MemoryDisk

@@ -22,19 +22,21 @@ import veilgrid
 from tests.support.billing_oracle import allocate_by_definition
 from tests.support.billing_service import BUSES, PARTIES, BillingService, buying_prices, horizon_of
 from veilgrid.admin.members.rules import check_charter
+from veilgrid.admin.operator import bill_operator, supply
+from veilgrid.admin.operator.meter_folder import MeterFolder
+from veilgrid.admin.operator.supply import plan_supply
 from veilgrid.billing.archive import load_revisions
 from veilgrid.cli import cli as veilgrid_cli
 from veilgrid.cli.deploy.member import member as member_commands
-from veilgrid.community.billing import bill_operator, hosted_history, supplied
+from veilgrid.community.billing.bill_messages import SuppliedMeter
 from veilgrid.community.billing.bills import Note
-from veilgrid.community.billing.hosted_history import hosted_net_demand
-from veilgrid.community.billing.meter_files import MeterFiles
-from veilgrid.community.billing.supplied import plan_supply
 from veilgrid.community.daily.calendar import move_to_horizon
 from veilgrid.community.log.records import Join, Leave
-from veilgrid.community.meter_folder import MeterFolder
 from veilgrid.errors import InputError
+from veilgrid.feeds.meter_files import MeterFiles
+from veilgrid.home import hosted_history
 from veilgrid.home.forecasts import forecast_site
+from veilgrid.home.hosted_history import hosted_net_demand
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.web.statement_links import create_statement_app
 
@@ -195,8 +197,8 @@ def test_a_member_gets_only_its_own_supplied_readings_and_a_warning_if_its_own_d
 
 def test_a_member_is_warned_if_the_operator_shows_it_other_readings(street, monkeypatch):
     def false_note(addresses, meters, *rest):
-        ben = meters.get("home-2") and {"home-2": supplied.SuppliedMeter((1,) * 24, (0,) * 24)}
-        cara = meters.get("home-3") and {"home-3": supplied.SuppliedMeter((1,), (0,))}
+        ben = meters.get("home-2") and {"home-2": SuppliedMeter((1,) * 24, (0,) * 24)}
+        cara = meters.get("home-3") and {"home-3": SuppliedMeter((1,), (0,))}
         return Note(addresses, meters if len(rest) == 1 else ben or cara or meters, *rest)
 
     monkeypatch.setattr(bill_operator, "Note", false_note)
@@ -230,7 +232,7 @@ def test_an_operator_cannot_probe_a_member_through_the_readings_of_another(
 ):
     """The operator's file gives ben a surplus in one hour, so that cara receives her draw of it."""
     found_again(street, hosted_members=[], partial_meter_files=has_agreed)
-    monkeypatch.setattr(supplied, "exposed_members", lambda *_: [])  # The operator's own check.
+    monkeypatch.setattr(supply, "exposed_members", lambda *_: [])  # The operator's own check.
     probe = {"home-1": _LOADS[0].round(3), "home-2": -25.0 * (np.arange(24) == 3)}
     drop(street, "probe_kwh.csv", probe)
     street.start(*street.nodes())

@@ -10,7 +10,6 @@ import pytest
 
 from veilgrid.billing.terms import BillingTerms, Member
 from veilgrid.community.billing.bill_messages import Account, BillJob
-from veilgrid.community.billing.site_readings import load_local_readings
 from veilgrid.community.state import MemoryDisk, StateError, StateStore
 from veilgrid.grid.horizon import Horizon
 from veilgrid.home.devices.readings import (
@@ -22,6 +21,7 @@ from veilgrid.home.devices.readings import (
     reading_owner,
 )
 from veilgrid.home.meters import GRID_TABLE, INTERPOLATED_TABLE, MeterHistory
+from veilgrid.home.services.site_readings import load_local_readings
 from veilgrid.tables.diagnostics import Diagnostics
 
 START = datetime(2026, 5, 4, 22, tzinfo=UTC)

@@ -12,10 +12,10 @@ from tests.deploy.test_meter_files import drop
 from tests.deploy.test_service_billing_faults import new_identity
 from tests.support.billing_service import BillingService
 from veilgrid.admin.members.host import Host
-from veilgrid.community.billing.meter_files import MeterFiles
-from veilgrid.community.billing.supplied import plan_supply
+from veilgrid.admin.operator.supply import plan_supply
 from veilgrid.community.log.records import Charter, Join, Propose
 from veilgrid.errors import InputError
+from veilgrid.feeds.meter_files import MeterFiles
 
 DAY = date(2026, 10, 22)
 KWH = dict(

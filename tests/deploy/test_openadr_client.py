@@ -15,9 +15,10 @@ from tests.deploy.test_price_feeds import (  # noqa: F401 - server is a fixture
     server,
 )
 from tests.support.vtn import running_vtn
-from veilgrid.community.daily.openadr import event_limits, shortfall_reports
-from veilgrid.community.daily.sources import Source, read_source
-from veilgrid.community.flexibility.openadr import OpenAdrServer
+from veilgrid.admin.operator.openadr import OpenAdrServer
+from veilgrid.community.daily.sources import Source
+from veilgrid.feeds.openadr import event_limits, shortfall_reports
+from veilgrid.feeds.sources import read_source
 
 START_S = TIMES[0].timestamp()
 PROGRAMS = [{"id": "p1", "programName": "street"}]

@@ -19,19 +19,12 @@ from urllib.parse import parse_qsl, urlsplit
 import numpy as np
 import pytest
 
-from veilgrid.community.daily import price_feeds
+from veilgrid.admin.operator.openadr import OpenAdrServer
 from veilgrid.community.daily.calendar import horizon_on
-from veilgrid.community.daily.openadr import Ven, event_limits, event_rates, shortfall_reports
-from veilgrid.community.daily.sources import (
-    InputsFile,
-    Source,
-    net_of_vat,
-    read_source,
-    take_reading,
-    vat_warnings,
-    with_period,
-)
-from veilgrid.community.flexibility.openadr import OpenAdrServer
+from veilgrid.community.daily.sources import InputsFile, Source, net_of_vat, vat_warnings
+from veilgrid.feeds import price_feeds
+from veilgrid.feeds.openadr import Ven, event_limits, event_rates, shortfall_reports
+from veilgrid.feeds.sources import read_source, take_reading, with_period
 from veilgrid.node.health import PlainHandler, ThreadServer
 from veilgrid.scenario.folders import open_scenario
 
@@ -508,7 +501,7 @@ def test_a_second_source_fills_the_gaps_of_a_market_price(tmp_path: Path, monkey
         source = Source(source=f"https://first/{path}", second_source=spare, surcharge_per_kwh=0.1)
         return take_reading(source, "buy", tmp_path, TYPICAL, HORIZON)
 
-    monkeypatch.setattr("veilgrid.community.daily.sources.fetch", fetch)
+    monkeypatch.setattr("veilgrid.feeds.sources.fetch", fetch)
     assert take("down").values == pytest.approx(np.array(PRICES) + 100)
     filled = take("gaps")
     assert filled.values == pytest.approx(

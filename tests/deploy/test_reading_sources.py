@@ -7,8 +7,8 @@ import pytest
 
 from tests.deploy.test_meter_files import drop
 from tests.support.billing_service import BUSES, BillingService
-from veilgrid.community.billing.meter_files import MeterFiles
-from veilgrid.community.billing.supplied import plan_supply
+from veilgrid.admin.operator.supply import plan_supply
+from veilgrid.feeds.meter_files import MeterFiles
 
 DAY = date(2026, 10, 22)
 NAMES = ["anna", "ben", "cara", "dora"]

@@ -7,13 +7,13 @@ import numpy as np
 import pytest
 
 from tests.support.sum_services import DAY, INTERVALS, SumServices, offer_mw, signer_of
-from veilgrid.community.meter_folder import MeterFolder
-from veilgrid.community.operator import operator_machine
+from veilgrid.admin.operator.meter_folder import MeterFolder
 from veilgrid.community.state import SAMPLED_OFFERS
 from veilgrid.community.sums.messages import AttemptMessage, SlotInput, SlotResult
 from veilgrid.control.clearing import CURVE_LENGTH
 from veilgrid.control.signal import SIGNAL_RESOLUTION, LiveSignal, SignalRules
 from veilgrid.machine import Send
+from veilgrid.node.machines import operator_machine
 
 NAMES = ["anna", "ben", "cara", "dora", "emil", "finn", "gus"]
 DEMANDS_KW = dict(zip(NAMES, [1.0, 2.0, -4.0, 3.0, 0.5, -1.0, 1.5], strict=True))

@@ -21,7 +21,7 @@ from tests.support.billing_service import (
     readings_table,
 )
 from tests.support.web_client import application, get
-from veilgrid.community.billing.bill_tables import SubstationMeter
+from veilgrid.admin.operator.bill_tables import SubstationMeter
 from veilgrid.community.billing.contracts import read_member_shares
 from veilgrid.community.log.records import ChangeCharter, Charter, Join, Leave, digest
 from veilgrid.errors import InputError

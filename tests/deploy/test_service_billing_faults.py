@@ -23,9 +23,9 @@ from tests.support.billing_service import (
     buying_prices,
     horizon_of,
 )
+from veilgrid.admin.operator import bill_operator
 from veilgrid.billing.terms import Member
 from veilgrid.billing.totals import MeterSeries
-from veilgrid.community.billing import bill_operator, bill_site, site_readings
 from veilgrid.community.billing.bill_client import Draft
 from veilgrid.community.billing.bill_messages import (
     Account,
@@ -55,6 +55,7 @@ from veilgrid.community.log.records import Close, Leave, Rejection, ReplaceKey, 
 from veilgrid.community.messages import Message
 from veilgrid.community.settings import Settings
 from veilgrid.community.state import BILL_ATTEMPTS, BILLS_COLLECTED, MemoryDisk, StateStore
+from veilgrid.home.services import bill_site, site_readings
 from veilgrid.machine import Received, Send
 from veilgrid.mpc.inputs.client import Mailbox
 from veilgrid.runtime.codec import Codec

@@ -17,18 +17,14 @@ from prometheus_client import generate_latest
 from tests.support.community_log import LocalLog
 from tests.support.sum_services import FixedInputs, SumServices, no_bills, offer_mw, signer_of
 from tests.support.vtn import running_vtn
-from veilgrid.community.daily.sources import charter_inputs, read_inputs_file
+from veilgrid.admin.operator.openadr import OpenAdrServer
+from veilgrid.community.daily.sources import charter_inputs
 from veilgrid.community.directory import Directory
-from veilgrid.community.flexibility.openadr import OpenAdrServer
 from veilgrid.community.flexibility.requests import make_request, submission_of, timeline_at
-from veilgrid.community.flexibility.site import shifted_kwh
 from veilgrid.community.flexibility.slots import unrecorded_requests
 from veilgrid.community.flexibility.status import flexibility_status
 from veilgrid.community.log.records import Report, Submit, Topic
-from veilgrid.community.operator import operator_machine
-from veilgrid.community.party import party_machine
 from veilgrid.community.process import Context
-from veilgrid.community.site import site_machine
 from veilgrid.community.status import ServiceStatus
 from veilgrid.community.sums.messages import Slot, SlotResult
 from veilgrid.control.clearing import BUY_POSITION, CURVE_LENGTH
@@ -38,8 +34,11 @@ from veilgrid.control.flexibility.settings import FlexibilitySettings
 from veilgrid.control.flexibility.terms import Headroom, Request, request_at
 from veilgrid.control.site.requests import Delivery, SiteFlexibility
 from veilgrid.errors import InputError
+from veilgrid.feeds.sources import read_inputs_file
+from veilgrid.home.services.site_flexibility import shifted_kwh
 from veilgrid.machine import START, Compute, Computed, Send, TimerFired
 from veilgrid.node.health import StatusRegistry
+from veilgrid.node.machines import operator_machine, party_machine, site_machine
 from veilgrid.secret import SeededRandomness
 
 NAMES = ["anna", "ben", "cara", "dora", "emil"]

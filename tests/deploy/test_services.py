@@ -18,7 +18,6 @@ from tests.support.community_log import LocalLog
 from tests.support.free_ports import free_ports
 from veilgrid.community.billing.bill_messages import BillJob
 from veilgrid.community.billing.periods import Period, make_bill_job
-from veilgrid.community.billing.site_readings import load_local_readings
 from veilgrid.community.daily.calendar import horizon_on
 from veilgrid.community.daily.messages import DailyInputs, OperatorInputs
 from veilgrid.community.daily.store import save_record
@@ -39,6 +38,7 @@ from veilgrid.home.devices.mqtt_topics import LiveSetpoint
 from veilgrid.home.devices.readings import parse_site_message
 from veilgrid.home.meters import MeterHistory
 from veilgrid.home.planned_day import load_planned_day
+from veilgrid.home.services.site_readings import load_local_readings
 from veilgrid.node.intraday_replan import fix_elapsed_intervals
 from veilgrid.node.role import site_plan_json
 from veilgrid.node.runner import _device_tasks

@@ -20,8 +20,8 @@ from paho.mqtt import client as mqtt
 from paho.mqtt.enums import CallbackAPIVersion
 
 from tests.deploy.test_device_reports import BATTERY
-from veilgrid.community.mqtt import Broker
 from veilgrid.errors import TransportError
+from veilgrid.feeds.mqtt import Broker
 from veilgrid.home.devices.agent import DeviceAgent
 from veilgrid.home.devices.http import device_handler
 from veilgrid.home.devices.meter_inputs import TopicReader

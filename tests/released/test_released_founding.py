@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.log_world import TODAY, TOMORROW, LogWorld
-from veilgrid.community import founding
+from veilgrid.admin import founding
 from veilgrid.community.daily.messages import DailyInputs
 from veilgrid.community.daily.store import load_record
 from veilgrid.community.log.folder import read_state

@@ -16,10 +16,11 @@ from veilgrid.community.daily.messages import DailyInputs
 from veilgrid.community.daily.ports import PlanRequest
 from veilgrid.community.daily.prices import day_terms
 from veilgrid.community.daily.schedule import Alarm, RunWindow
-from veilgrid.community.daily.sources import charter_inputs, read_inputs_file
+from veilgrid.community.daily.sources import charter_inputs
 from veilgrid.community.daily.store import settings_for_run
 from veilgrid.community.gate_closure import PlanningRun
 from veilgrid.community.settings import Settings, read_settings
+from veilgrid.feeds.sources import read_inputs_file
 from veilgrid.home.day_files import snapshot_at_gate_closure
 from veilgrid.node.health import StatusRegistry
 from veilgrid.node.main import Planner, RunOptions

@@ -31,8 +31,8 @@ from tests.support.simulated_homes import command_of, topic_and_payload
 from veilgrid.admin.next_day import set_toml_keys
 from veilgrid.backtesting.hardware import HARDWARE
 from veilgrid.backtesting.household import Household
-from veilgrid.community.mqtt import Broker
 from veilgrid.community.settings import node_files, read_settings
+from veilgrid.feeds.mqtt import Broker
 from veilgrid.forecast.rolling import slice_scenario
 from veilgrid.node.health import query_health
 from veilgrid.scenario.folders import open_scenario, save_scenario

@@ -9,7 +9,6 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from tests.support.sum_services import signer_of
-from veilgrid.community.community import common_services, open_context
 from veilgrid.community.directory import Directory
 from veilgrid.community.log.host import LogHost
 from veilgrid.community.log.messages import LogMessage
@@ -28,6 +27,7 @@ from veilgrid.community.settings import DeploymentFile, NodeFile, ProcessEntry, 
 from veilgrid.community.state import MemoryDisk
 from veilgrid.community.status import ServiceStatus
 from veilgrid.machine import Send, TimerFired
+from veilgrid.node.machines import common_services, open_context
 from veilgrid.runtime.simulator import World
 from veilgrid.secret import SeededRandomness
 

@@ -24,8 +24,9 @@ from typing import Any
 from nacl import pwhash
 
 from veilgrid.community.daily.calendar import horizon_on
-from veilgrid.community.daily.sources import Source, read_source
-from veilgrid.community.http_client import fetch
+from veilgrid.community.daily.sources import Source
+from veilgrid.feeds.http_client import fetch
+from veilgrid.feeds.sources import read_source
 from veilgrid.scenario.folders import open_scenario
 
 URL, DATABASE = "http://127.0.0.1:3000", "postgres://postgres@127.0.0.1:5432/postgres"

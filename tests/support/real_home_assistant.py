@@ -27,8 +27,8 @@ from zoneinfo import ZoneInfo
 from tests.support.browser import Householder, User, chromium
 from tests.support.community import veilgrid
 from tests.support.connected_home import ZONE
-from veilgrid.community.http_client import fetch, tls_context
 from veilgrid.errors import TransportError
+from veilgrid.feeds.http_client import fetch, tls_context
 from veilgrid.home.connectors.connection import Connection
 from veilgrid.home.connectors.home_assistant.client import Client
 

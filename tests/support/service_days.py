@@ -51,8 +51,8 @@ from veilgrid.community.log.folder import open_wal, read_state
 from veilgrid.community.log.follower import Follower
 from veilgrid.community.log.records import Topic
 from veilgrid.community.log.view import LogState, TopicState
-from veilgrid.community.mqtt import Broker
 from veilgrid.community.settings import read_settings
+from veilgrid.feeds.mqtt import Broker
 from veilgrid.forecast.rolling import slice_scenario
 from veilgrid.node.health import query_health
 from veilgrid.runtime.supervisor.fork_server import child_environment

@@ -19,11 +19,8 @@ from veilgrid.community.daily.store import save_record
 from veilgrid.community.directory import Directory
 from veilgrid.community.log.view import LogState
 from veilgrid.community.messages import Message
-from veilgrid.community.operator import operator_machine
-from veilgrid.community.party import party_machine
 from veilgrid.community.process import Context
 from veilgrid.community.settings import DeploymentFile, NodeFile, ProcessEntry, Settings
-from veilgrid.community.site import site_machine
 from veilgrid.community.state import MemoryDisk
 from veilgrid.community.status import ServiceStatus
 from veilgrid.control.clearing import CURVE_LENGTH
@@ -31,6 +28,7 @@ from veilgrid.control.policy import DAY_AHEAD_ROWS
 from veilgrid.grid.horizon import Horizon
 from veilgrid.home.controller import Summand
 from veilgrid.machine import START, Received, Send, SetTimer, TimerFired
+from veilgrid.node.machines import operator_machine, party_machine, site_machine
 from veilgrid.runtime.codec import Codec
 from veilgrid.secret import Secret, SeededRandomness
 from veilgrid.signature import Signer

@@ -8,6 +8,7 @@ import pytest
 
 from tests.support.changing_community import ChangingCommunity, create_hosts
 from tests.support.web_client import TOKEN, Browser, application, text
+from veilgrid.admin.founding import founding_record
 from veilgrid.admin.members import join
 from veilgrid.admin.members.admission import Admission, install_admission, make_admission
 from veilgrid.admin.members.descriptions import community_id
@@ -15,7 +16,6 @@ from veilgrid.admin.members.host import Host
 from veilgrid.admin.members.invitations import decode_invitation, encode_invitation
 from veilgrid.admin.members.port import Response
 from veilgrid.community.flexibility.status import FirmStatement, OperatorView
-from veilgrid.community.founding import founding_record
 from veilgrid.community.log.folder import export, log_id
 from veilgrid.community.state import FLEXIBILITY
 from veilgrid.control.flexibility.terms import DURATIONS_S

@@ -21,8 +21,12 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.admin.next_day import PUBLIC_PARAMETERS_FILE, QUERIES_FILE
-from veilgrid.community.deployment_file import MPC_SCHEMES, validate_deployment
+from veilgrid.admin.next_day import QUERIES_FILE
+from veilgrid.community.deployment_file import (
+    MPC_SCHEMES,
+    PUBLIC_PARAMETERS_FILE,
+    validate_deployment,
+)
 from veilgrid.community.settings import (
     DEPLOYMENT_FILE,
     POLICY_FILE,

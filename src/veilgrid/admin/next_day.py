@@ -9,6 +9,7 @@ from typing import Final
 import tomlkit
 
 from veilgrid.admin.folder_files import toml_string
+from veilgrid.community.deployment_file import PUBLIC_PARAMETERS_FILE, PUBLIC_SCENARIO_FOLDER
 from veilgrid.community.settings import (
     DAILY_INPUTS_PORT_OFFSET,
     DEPLOYMENT_FILE,
@@ -21,10 +22,6 @@ from veilgrid.files import atomic_folder
 from veilgrid.home.member_data import write_template
 from veilgrid.pki import write_private, write_public
 
-PUBLIC_PARAMETERS_FILE: Final = "register.day"
-"""The file with the public parameters of a day that is planned under MPC (scheme ``sealed``)."""
-PUBLIC_SCENARIO_FOLDER: Final = "public"
-"""The operator's scenario folder without any device or load: network, horizon and tariff."""
 QUERIES_FILE: Final = "committee.toml"
 """The file with the queries and meters of a long-running MPC service (a *committee*)."""
 

@@ -37,17 +37,16 @@ from veilgrid.admin.folder_files import (
 )
 from veilgrid.admin.keys import KeyFolder
 from veilgrid.admin.members.rules import check_rules
-from veilgrid.admin.next_day import (
-    PUBLIC_PARAMETERS_FILE,
-    PUBLIC_SCENARIO_FOLDER,
-    InputsOfProcess,
-    write_public_scenario,
-)
+from veilgrid.admin.next_day import InputsOfProcess, write_public_scenario
 from veilgrid.admin.service_files import write_services
 from veilgrid.attest.policy import POLICY_HEADER, development_policy
 from veilgrid.attest.software import SoftwareProvider
 from veilgrid.community.billing.contracts import MEMBERS_FILE
-from veilgrid.community.deployment_file import METER_FILES_FOLDER
+from veilgrid.community.deployment_file import (
+    METER_FILES_FOLDER,
+    PUBLIC_PARAMETERS_FILE,
+    PUBLIC_SCENARIO_FOLDER,
+)
 from veilgrid.community.settings import (
     DAILY_INPUTS_PORT_OFFSET,
     DEPLOYMENT_FILE,

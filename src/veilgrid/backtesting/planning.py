@@ -13,17 +13,12 @@ from typing import Any, Final, Protocol
 import numpy as np
 
 from veilgrid.control.bid import convex_bid, standalone_plan, with_sharing_rules
-from veilgrid.control.day_ahead import (
-    PlannedSite,
-    SiteErrors,
-    SiteSchedule,
-    error_block_length,
-    schedule_site,
-)
+from veilgrid.control.day_ahead import PlannedSite, SiteErrors, SiteSchedule, schedule_site
 from veilgrid.control.envelope import (
     Envelope,
     ExchangeLimits,
     aggregate_positions,
+    error_block_length,
     exchange_limits,
     needs_envelopes,
 )

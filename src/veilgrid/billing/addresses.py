@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from veilgrid.billing.readings import raise_errors
-from veilgrid.billing.statements import Address, Bill
+from veilgrid.billing.statements import ISSUER, Address, Bill
 from veilgrid.errors import InputError
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.tables.reader import (
@@ -24,8 +24,6 @@ from veilgrid.tables.reader import (
     suggest_name,
 )
 
-ISSUER: Final = "issuer"
-"""The value of the column ``member`` in the row of the community itself."""
 _COLUMNS: Final = {
     "member": ("site", "bus", "participant", "mitglied"),
     "name": ("full name", "legal name"),

@@ -25,13 +25,12 @@ import msgspec
 
 from veilgrid.billing.input_record import InputRecord, changed_reading, lost_meters
 from veilgrid.billing.statements import Bill, Statement
-from veilgrid.billing.terms import TERMS_FORMAT, Assignment, BillingTerms, Member
+from veilgrid.billing.terms import TERMS_FORMAT, Assignment, BillingTerms, Member, name_key
 from veilgrid.billing.totals import Reconciliation, Totals
+from veilgrid.diagnostics import format_names
 from veilgrid.errors import Finding, InputError
 from veilgrid.files import PRIVATE_FOLDER, atomic_folder, is_temporary, make_folder
 from veilgrid.runtime.posix import wait_for_lock
-from veilgrid.tables.encoding import fold_name
-from veilgrid.tables.reader import format_names
 
 TERMS_FILE: Final = "terms.json"
 BILL_FILE: Final = "bill.json"
@@ -326,7 +325,7 @@ def check_recipients(
     changed = {
         member: name
         for member, name in names.items()
-        if member in known and fold_name(name) not in map(fold_name, known[member])
+        if member in known and name_key(name) not in map(name_key, known[member])
     }
     errors = [
         Finding(

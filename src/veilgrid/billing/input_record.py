@@ -4,17 +4,12 @@ A closed period stores its record. The next bill is compared with it, because a 
 suddenly read in another way, or a column that is no longer read, changes amounts without any error.
 """
 
-import re
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 import msgspec
 
-from veilgrid.errors import Finding, IgnoredColumn
-from veilgrid.tables.reader import format_names
-from veilgrid.tables.units import stem_and_unit
-
-_TAX: Final = re.compile(r"\b(vat|tax|ust|mwst|btw|tva|iva|gst)\b|steuer", re.IGNORECASE)
+from veilgrid.diagnostics import format_names
 
 
 class InputRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -50,17 +45,6 @@ def meter_aspects(summary: Sequence[Mapping[str, Any]]) -> dict[str, dict[str, s
         else {}
         for entry in summary
     }
-
-
-def ignored_rates(warnings: Iterable[Finding]) -> tuple[str, ...]:
-    """Return `InputRecord.ignored`: the ignored columns with a unit of money or a tax's name."""
-    names = []
-    for warning in warnings:
-        if isinstance(warning, IgnoredColumn):
-            unit = stem_and_unit(warning.column)[1]
-            if (unit and unit.kind in ("price", "money")) or _TAX.search(warning.column):
-                names.append(warning.column)
-    return tuple(dict.fromkeys(names))
 
 
 def lost_meters(old: InputRecord, new: InputRecord) -> list[str]:

@@ -1,18 +1,17 @@
-"""What billing adds to the readers of meter files and tables: estimates and its own advice."""
+"""What billing adds to the readers of meter files and tables: its own checks and advice."""
 
-from collections.abc import Sequence
+import re
+from collections.abc import Iterable, Sequence
 from datetime import date
+from typing import Final
 
-import numpy as np
-from numpy.typing import NDArray
-
-from veilgrid.billing.totals import MeterSeries
-from veilgrid.errors import Finding, InputError
+from veilgrid.errors import Finding, IgnoredColumn, InputError
 from veilgrid.grid.horizon import Horizon
-from veilgrid.grid.network import Floats
-from veilgrid.scenario.meters.gaps import estimate_gaps
 from veilgrid.scenario.timestamps import parse_time
 from veilgrid.tables.reader import Diagnostics, Table, merge_repeated_findings
+from veilgrid.tables.units import stem_and_unit
+
+_TAX: Final = re.compile(r"\b(vat|tax|ust|mwst|btw|tva|iva|gst)\b|steuer", re.IGNORECASE)
 
 
 def raise_errors(diagnostics: Diagnostics) -> None:
@@ -47,12 +46,12 @@ def explain_for_billing(findings: Sequence[Finding], horizon: Horizon) -> list[F
     ]
 
 
-def fill_gaps(net_kwh: Floats, present: NDArray[np.bool_], horizon: Horizon) -> MeterSeries | None:
-    """Estimate a member's missing readings from its other readings; None if it has none.
-
-    ``present`` marks the intervals of the membership, and all other intervals are set to zero.
-    """
-    is_gap = present & np.isnan(net_kwh)
-    if (is_gap == present).all():
-        return None
-    return MeterSeries(estimate_gaps(net_kwh, present, horizon), int(is_gap.sum()))
+def ignored_rates(warnings: Iterable[Finding]) -> tuple[str, ...]:
+    """Return `InputRecord.ignored`: the ignored columns with a unit of money or a tax's name."""
+    names = []
+    for warning in warnings:
+        if isinstance(warning, IgnoredColumn):
+            unit = stem_and_unit(warning.column)[1]
+            if (unit and unit.kind in ("price", "money")) or _TAX.search(warning.column):
+                names.append(warning.column)
+    return tuple(dict.fromkeys(names))

@@ -10,11 +10,11 @@ import msgspec
 
 from veilgrid.billing.addresses import read_addresses, with_addresses
 from veilgrid.billing.archive import earlier_producers, load_closed, pinned_names
-from veilgrid.billing.input_record import InputRecord, ignored_rates, meter_aspects
+from veilgrid.billing.input_record import InputRecord, meter_aspects
 from veilgrid.billing.inputs import meters, options, prices
 from veilgrid.billing.inputs.members import Contracts, listed_names, read_contracts
 from veilgrid.billing.inputs.options import TableSource
-from veilgrid.billing.readings import raise_errors
+from veilgrid.billing.readings import ignored_rates, raise_errors
 from veilgrid.billing.sharing import SharingKey
 from veilgrid.billing.statements import Address, Bill, make_bill
 from veilgrid.billing.terms import POWER_MAX_KW, BillingTerms, Member

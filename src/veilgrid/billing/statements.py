@@ -29,6 +29,8 @@ if TYPE_CHECKING:
     import pandas as pd
 
 STATEMENT_FORMAT: Final = "veilgrid statement 1"
+ISSUER: Final = "issuer"
+"""Stands for the community itself among the members' addresses."""
 ENERGY_ITEMS: Final = ("grid_import", "received", "supplied", "grid_export")
 ITEMS: Final = (*ENERGY_ITEMS, "network_fee", "membership_fee", "flexibility", "rounding")
 TAXED_ITEMS: Final = ("grid_import", "received", "network_fee", "membership_fee")

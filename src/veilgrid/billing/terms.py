@@ -5,6 +5,8 @@ the energy so allocated is *shared energy*.
 """
 
 import hashlib
+import re
+import unicodedata
 from calendar import monthrange
 from collections import Counter
 from datetime import timedelta
@@ -276,3 +278,13 @@ class BillingTerms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
         if first.day == 1 and end.day == 1 and first == last.replace(day=1):
             return f"{first:%Y-%m}"
         return str(first) if first == last else f"{first}_{last}"
+
+
+def name_key(name: str) -> str:
+    """Return a name without case and punctuation; ``home 1-2`` stays apart from ``home 12``.
+
+    The terms that parties agree on depend on it, so it does not follow the readers of tables.
+    """
+    normalised = unicodedata.normalize("NFKC", name).casefold()
+    joined = re.sub(r"(?<=\d)[\W_]+(?=\d)", "\0", normalised)
+    return re.sub(r"[^\w%‰€$£\0]|_", "", joined)

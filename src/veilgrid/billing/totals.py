@@ -13,10 +13,13 @@ from typing import Final, NamedTuple
 
 import msgspec
 import numpy as np
+from numpy.typing import NDArray
 
 from veilgrid.billing.rates import FACTOR_BITS, Rates, RateTable
 from veilgrid.billing.sharing import allocate_flows
 from veilgrid.billing.terms import BillingTerms
+from veilgrid.grid.gaps import estimate_gaps
+from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats, Integers
 
 MICRO: Final = 1_000_000
@@ -240,3 +243,14 @@ def compute_totals(
         differences = to_micro(substation_kwh) - to_micro(net_kwh)
         reconciliation = Reconciliation(int(differences.sum()), int(np.abs(differences).sum()))
     return PeriodTotals(tuple(members), missing, reconciliation)
+
+
+def fill_gaps(net_kwh: Floats, present: NDArray[np.bool_], horizon: Horizon) -> MeterSeries | None:
+    """Estimate a member's missing readings from its other readings; None if it has none.
+
+    ``present`` marks the intervals of the membership, and all other intervals are set to zero.
+    """
+    is_gap = present & np.isnan(net_kwh)
+    if (is_gap == present).all():
+        return None
+    return MeterSeries(estimate_gaps(net_kwh, present, horizon), int(is_gap.sum()))

@@ -153,7 +153,7 @@ def serve(
 def _serve_statements(
     folder: Path, host: str, port: int, hosts: Sequence[str], *, as_json: bool
 ) -> int:
-    from veilgrid.community.billing.links import operator_settings
+    from veilgrid.admin.operator.links import operator_settings
     from veilgrid.web.statement_links import create_statement_app
 
     app = create_statement_app(operator_settings(folder), hosts)

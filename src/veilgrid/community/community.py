@@ -1,63 +1,19 @@
 """The services that every process of a community runs: the log, and the watch on its links."""
 
-from collections.abc import Callable, Collection
-from functools import partial
 from typing import Any, Final
 
-from veilgrid.community.directory import Directory
-from veilgrid.community.founding import Founding, check_founding
 from veilgrid.community.log.host import LogHost
 from veilgrid.community.log.messages import LogMessage
 from veilgrid.community.process import Context, Service
-from veilgrid.community.rules_upgrade import RulesUpgrade
-from veilgrid.community.settings import Settings
 from veilgrid.community.status import OFFLINE, WARNING_DELAY_S, ServiceStatus
 from veilgrid.machine import Computed, Effect, NodeId, TimerFired
-from veilgrid.secret import Randomness, SystemRandomness
 
 _LOG: Final = "community_log"
 
 
-def open_context(
-    settings: Settings,
-    clock: Callable[[], float],
-    connected: Callable[[], Collection[NodeId]],
-    status: ServiceStatus | None = None,
-    randomness: Randomness | None = None,
-) -> Context:
-    """Return the context of a process, with the log from its state folder.
+class LogService(Service):
+    """Drives the process's end of the log, and reports its problems."""
 
-    Raises
-    ------
-    SetupError
-        Its key or its copy of the log cannot be read.
-    """
-    signer = settings.signer()
-    log = LogHost(settings, signer, clock, connected, partial(check_founding, settings))
-    return Context(
-        directory=Directory(settings, log),
-        log=log,
-        signer=signer,
-        clock=clock,
-        connected=connected,
-        randomness=randomness or SystemRandomness(),
-        status=status or ServiceStatus(),
-    )
-
-
-def common_services(context: Context) -> dict[str, Service]:
-    """Return the services of every role. They come first, since the others read their results."""
-    services: dict[str, Service] = {}
-    if isinstance(context.log, LogHost):
-        services["log"] = _LogService(context.log, context.status)
-        if context.settings.me.role in ("operator", "party"):
-            services["founding"] = Founding(context)
-        if context.settings.me.role == "party":
-            services["rules"] = RulesUpgrade(context)
-    return services | {"directory": _DirectoryService(context)}
-
-
-class _LogService(Service):
     messages = LogMessage
     needs_charter = False
 
@@ -82,7 +38,7 @@ class _LogService(Service):
         return effects
 
 
-class _DirectoryService(Service):
+class DirectoryService(Service):
     """Keeps the directory current, and warns of peers that have been offline for some time."""
 
     needs_charter = False

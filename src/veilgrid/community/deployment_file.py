@@ -51,6 +51,10 @@ POWER_LIMIT_KW: Final = 100_000
 FORMAT: Final = 1
 DEPLOYMENT_FILE: Final = "deployment.toml"
 INPUTS_FILE: Final = "inputs.toml"
+PUBLIC_PARAMETERS_FILE: Final = "register.day"
+"""The file with the public parameters of a day that is planned under MPC (scheme ``sealed``)."""
+PUBLIC_SCENARIO_FOLDER: Final = "public"
+"""The operator's scenario folder without any device or load: network, horizon and tariff."""
 METER_FILES_FOLDER: Final = "inputs/meters"
 """The folder on the operator's host for the grid operator's meter files."""
 POLICY_FILE: Final = "attestation.toml"
@@ -58,6 +62,7 @@ VALIDATORS_MIN: Final = 4
 PARTIES_MIN: Final = 3
 PARTIES_MAX: Final = 7
 DEFAULT_TIMEOUT_S: Final = 60.0
+_CONTACT_LENGTH_MAX: Final = 200
 _NODE: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 _HEX_KEY: Final = re.compile(r"[0-9a-f]{64}")
 
@@ -188,6 +193,8 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
         organisation admits and removes members.
     notice_days
         The time between the approval of new rules and their start.
+    contact
+        How members reach the operator, such as an e-mail address; at most 200 characters.
     flexibility
         The flexibility that the community offers, if any.
     process
@@ -237,6 +244,7 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     changing_sources: bool = False
     join_approvals: int = 1
     notice_days: int = 14
+    contact: str = ""
     flexibility: FlexibilitySettings | None = None
     process: tuple[ProcessEntry, ...]
 
@@ -352,6 +360,7 @@ def _check_deployment(deployment: DeploymentFile, where: str) -> Iterator[Findin
     for key, lowest, highest in (("join_approvals", 1, PARTIES_MAX), ("notice_days", 0, 365)):
         if not lowest <= (value := getattr(deployment, key)) <= highest:
             yield Finding(f"{where}, key {key}", f"is {value}", f"give {lowest} to {highest}")
+    yield from _check_contact(deployment, where)
     yield from _check_sources(deployment, where)
     if deployment.risk and not deployment.service_offset:
         yield Finding(f"{where}, key risk", "needs live control", "set service_offset")
@@ -373,6 +382,12 @@ def _check_coordination(deployment: DeploymentFile, where: str) -> Iterator[Find
     for entry in deployment.process:
         if entry.role == "site" and (len(entry.buses) != 1 or entry.port is None):
             yield Finding(location, f"needs exactly one bus and a port for {entry.node}")
+
+
+def _check_contact(deployment: DeploymentFile, where: str) -> Iterator[Finding]:
+    if len(deployment.contact) > _CONTACT_LENGTH_MAX or not deployment.contact.isprintable():
+        advice = f"give one line of at most {_CONTACT_LENGTH_MAX} characters"
+        yield Finding(f"{where}, key contact", "is too long or has a control character", advice)
 
 
 def _check_sources(deployment: DeploymentFile, where: str) -> Iterator[Finding]:

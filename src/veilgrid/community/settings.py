@@ -9,7 +9,7 @@ explains the schemes ``sealed`` (MPC), ``masked`` and ``committee``.
 import hashlib
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -40,7 +40,6 @@ from veilgrid.community.deployment_file import (
     unsupported_format,
 )
 from veilgrid.community.gate_closure import PlanningRun
-from veilgrid.community.mqtt import DISCOVERY_PREFIX, TOPIC_PREFIX, Broker, parse_broker
 from veilgrid.community.state import Disk, StateStore
 from veilgrid.errors import ConfigError, Finding, InputError, SetupError
 from veilgrid.machine import NodeId
@@ -59,6 +58,7 @@ __all__ = [
     "COMMITTEE",
     "DAILY_INPUTS_PORT_OFFSET",
     "DEPLOYMENT_FILE",
+    "DISCOVERY_PREFIX",
     "FORMAT",
     "INPUTS_FILE",
     "LEDGERS",
@@ -66,6 +66,7 @@ __all__ = [
     "ROLES",
     "SCHEMES",
     "SERVICE_OFFSET",
+    "TOPIC_PREFIX",
     "DeploymentFile",
     "HttpFile",
     "Ledger",
@@ -83,6 +84,9 @@ __all__ = [
     "read_deployment",
     "read_settings",
 ]
+
+TOPIC_PREFIX: Final = "veilgrid"
+DISCOVERY_PREFIX: Final = "homeassistant"
 
 
 class MqttFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -281,20 +285,6 @@ class Settings:
     def public_parameters_path(self) -> Path:
         """The file with the public parameters of a sealed day, or a committee's queries."""
         return _resolve_relative(self.deployment_path, self.deployment.public_parameters_file)
-
-    @property
-    def broker(self) -> Broker | None:
-        """The configured MQTT broker, if any."""
-        mqtt = self.file.mqtt
-        if mqtt is None:
-            return None
-        password, ca_file = (
-            _resolve_relative(self.path, name) if name else None
-            for name in (mqtt.password_file, mqtt.authority)
-        )
-        where = f"{self.path}, key mqtt"
-        names = {"prefix": mqtt.prefix, "discovery": mqtt.discovery}
-        return parse_broker(mqtt.broker, mqtt.user, password, ca_file, where=where, **names)
 
     @property
     def http_token_path(self) -> Path | None:

@@ -10,31 +10,15 @@ from dataclasses import replace
 
 import numpy as np
 
-from veilgrid.control.terms import SharingRules
+from veilgrid.control.terms import SharingRules, planning_buy_price
 from veilgrid.coordination.baselines import fix_standalone_decisions, plan_standalone_site
 from veilgrid.errors import InputError
-from veilgrid.grid.contract import Contract, capped_sell_price
+from veilgrid.grid.contract import Contract
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import BusId, Floats
 from veilgrid.grid.site import Site
 from veilgrid.plan.own_tariffs import with_expected_direction
 from veilgrid.scenario.scenario import Scenario
-
-
-def planning_buy_price(buy: Floats, sell: Floats, rules: SharingRules) -> Floats:
-    """Return the price at which a joint plan buys at the substation, currency/MWh.
-
-    The shared energy is the members' import less the community's. A fee on it therefore equals the
-    same fee on every meter's import, refunded at the substation. It counts up to the tariff's
-    spread, at which sharing gains nothing. Under the static key, a site cannot count on its
-    neighbours' feed-in, so it plans against its own tariff as well.
-    """
-    return np.asarray(
-        np.maximum(
-            buy - (np.inf if rules.key == "static" else 1e3 * rules.network_fee),
-            capped_sell_price(buy, sell),
-        )
-    )
 
 
 def with_sharing_rules(

@@ -22,6 +22,7 @@ from veilgrid.control.envelope import (
     IMPORT,
     Envelope,
     ExchangeLimits,
+    error_block_length,
     error_contribution,
     safety_factor,
     site_envelope,
@@ -52,11 +53,6 @@ ERROR_DAYS_MIN: Final = 3
 
 CONGESTION_TOLERANCE: Final = 0.02
 """A nodal price beyond the tariff by this fraction of the highest price indicates congestion."""
-
-
-def error_block_length(hours: float) -> int:
-    """Return the number of intervals in an hour, over which errors are pooled."""
-    return max(int(1.0 / hours + 1e-9), 1)
 
 
 class SiteErrors(NamedTuple):

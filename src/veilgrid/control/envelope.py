@@ -386,3 +386,8 @@ def directed_rows(limits: Limits, direction: int, interval_count: int) -> tuple[
             kind, bus = divmod(row_number, count)
             bounds[row] -= limits.correction[min(kind, 2)][bus] * (INNER_RADIUS if kind > 1 else 1)
     return weights, bounds
+
+
+def error_block_length(hours: float) -> int:
+    """Return the number of intervals in an hour, over which errors are pooled."""
+    return max(int(1.0 / hours + 1e-9), 1)

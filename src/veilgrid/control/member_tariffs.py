@@ -14,7 +14,7 @@ from veilgrid.billing.rates import RateTable
 from veilgrid.billing.terms import BillingTerms
 from veilgrid.grid.contract import Contract
 from veilgrid.grid.network import BusId, Floats
-from veilgrid.scenario.scenario import Scenario
+from veilgrid.grid.scenario_data import AnyScenario, ScenarioData
 
 _FIELDS: Final = {
     "buy": "supplier_buy",
@@ -27,8 +27,8 @@ _FIELDS: Final = {
 
 
 def with_member_tariffs(
-    scenario: Scenario, terms: BillingTerms, sites: Sequence[str], first: int = 0
-) -> Scenario:
+    scenario: AnyScenario, terms: BillingTerms, sites: Sequence[str], first: int = 0
+) -> AnyScenario:
     """Return the scenario with the members' own prices in the contracts of their sites.
 
     Parameters
@@ -62,7 +62,9 @@ def with_member_tariffs(
     return replace(scenario, contracts=tuple(contracts.values()))
 
 
-def with_supplier_prices(scenario: Scenario, public: Scenario, buses: Collection[str]) -> Scenario:
+def with_supplier_prices(
+    scenario: AnyScenario, public: ScenarioData, buses: Collection[str]
+) -> AnyScenario:
     """Copy the suppliers' prices of some buses from a scenario of the same day, unless stated."""
     contracts = {str(contract.bus): contract for contract in scenario.contracts}
     for source in (contract for contract in public.contracts if contract.bus in buses):

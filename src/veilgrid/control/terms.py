@@ -18,11 +18,11 @@ import numpy as np
 
 from veilgrid.billing.sharing import SharingKey
 from veilgrid.control.clearing import BUY_STEP, SELL_STEP, SURPLUS_STEP
-from veilgrid.grid.contract import Charges, charges_of
+from veilgrid.grid.contract import Charges, capped_sell_price, charges_of
 from veilgrid.grid.day import Day
 from veilgrid.grid.devices import Battery
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.scenario import Scenario
+from veilgrid.grid.scenario_data import AnyScenario, ScenarioData
 
 TIE_BREAK: Final = 1e-6
 """Relative price difference that breaks ties."""
@@ -63,7 +63,7 @@ class SharingRules:
     key: SharingKey = "pro-rata"
     may_share_grid_energy: bool = True
 
-    def restrict_storage(self, scenario: Scenario) -> Scenario:
+    def restrict_storage(self, scenario: AnyScenario) -> AnyScenario:
         """Return the scenario with batteries that share no energy from the grid, if required.
 
         A battery that may discharge to the grid then charges only from its site's own surplus.
@@ -278,10 +278,28 @@ class SiteTerms:
         )
 
 
-def site_terms(scenario: Scenario, day: Day, rules: SharingRules | None = None) -> list[SiteTerms]:
+def site_terms(
+    scenario: ScenarioData, day: Day, rules: SharingRules | None = None
+) -> list[SiteTerms]:
     """Return the prices and the connection limits of each bus."""
     names = [str(site.name) for site in day.sites]
     return [
         SiteTerms.of(day.buy, day.sell, charges, day.horizon.hours, day.network.base_mva, rules)
         for charges in charges_of(scenario.contracts, names, scenario.buy, scenario.sell)
     ]
+
+
+def planning_buy_price(buy: Floats, sell: Floats, rules: SharingRules) -> Floats:
+    """Return the price at which a joint plan buys at the substation, currency/MWh.
+
+    The shared energy is the members' import less the community's. A fee on it therefore equals the
+    same fee on every meter's import, refunded at the substation. It counts up to the tariff's
+    spread, at which sharing gains nothing. Under the static key, a site cannot count on its
+    neighbours' feed-in, so it plans against its own tariff as well.
+    """
+    return np.asarray(
+        np.maximum(
+            buy - (np.inf if rules.key == "static" else 1e3 * rules.network_fee),
+            capped_sell_price(buy, sell),
+        )
+    )

@@ -1,7 +1,7 @@
 """The import paths below ``veilgrid.deploy``, which earlier releases offered.
 
-Each of them is another name for a module of ``community``, ``home``, ``admin``, ``node`` or
-``lab``. Nothing in veilgrid imports this package.
+Each of them is another name for a module of ``community``, ``feeds``, ``home``, ``admin``,
+``node`` or ``lab``. Nothing in veilgrid imports this package.
 """
 
 import sys

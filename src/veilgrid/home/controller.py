@@ -15,7 +15,6 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
-from veilgrid.community.envelopes import derive_envelopes, envelope_summand, save_envelopes
 from veilgrid.community.settings import Settings
 from veilgrid.community.state import PLAN_SUMS, WRITE_BUDGETS, StateError
 from veilgrid.community.status import (
@@ -49,6 +48,7 @@ from veilgrid.home.devices.readings import (
 )
 from veilgrid.home.devices.stored_energy import StoredEnergyFile
 from veilgrid.home.devices.wishes import Wishes, commanded_devices, load_wishes, wished_schedule
+from veilgrid.home.envelopes import derive_envelopes, envelope_summand, save_envelopes
 from veilgrid.home.meters import MeterHistory
 from veilgrid.home.planned_day import PlannedDay, controlled_runs, load_planned_day
 from veilgrid.home.setpoint_file import SiteReport

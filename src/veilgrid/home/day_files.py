@@ -20,12 +20,7 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from veilgrid.community.daily.calendar import (
-    horizon_on,
-    scenario_on,
-    source_intervals,
-    states_price_unit,
-)
+from veilgrid.community.daily.calendar import horizon_on, source_intervals
 from veilgrid.community.daily.messages import OperatorInputs
 from veilgrid.community.daily.rules import announced_rules
 from veilgrid.community.daily.stored_plan import StoredSite, load_plan
@@ -36,9 +31,11 @@ from veilgrid.community.state import DATA_SNAPSHOTS, PLANS
 from veilgrid.control.bid import with_sharing_rules
 from veilgrid.control.member_tariffs import with_supplier_prices
 from veilgrid.errors import CarriedEnergy, Finding, InputError, SetupError
+from veilgrid.feeds.day_tables import scenario_on, states_price_unit
 from veilgrid.files import PRIVATE_FOLDER, atomic_folder
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats, Network
+from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.home.member_data import (
     HISTORY_FOLDER,
     foreign_data_warnings,
@@ -79,7 +76,7 @@ def snapshot_at_gate_closure(
     settings: Settings,
     planning_run: PlanningRun,
     inputs: OperatorInputs | None = None,
-    public: Scenario | None = None,
+    public: ScenarioData | None = None,
 ) -> Settings:
     """Return the settings of a planning run, with a snapshot of the data that survives a restart.
 

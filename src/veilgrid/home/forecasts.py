@@ -10,7 +10,6 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
-from veilgrid.community.billing.hosted_history import hosted_net_demand
 from veilgrid.community.settings import Settings
 from veilgrid.errors import Finding, InputError
 from veilgrid.forecast.history import open_history
@@ -26,6 +25,7 @@ from veilgrid.forecast.scenario_forecast import (
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.home.connectors.history import with_imported_history
+from veilgrid.home.hosted_history import hosted_net_demand
 from veilgrid.home.member_data import HISTORY_FOLDER
 from veilgrid.home.meters import MeterHistory
 from veilgrid.scenario.scenario import Scenario

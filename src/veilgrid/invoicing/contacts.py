@@ -13,8 +13,8 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.billing.addresses import ISSUER, addresses_of, read_address_table
-from veilgrid.billing.statements import Address
+from veilgrid.billing.addresses import addresses_of, read_address_table
+from veilgrid.billing.statements import ISSUER, Address
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.timestamps import parse_time

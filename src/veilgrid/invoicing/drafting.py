@@ -6,14 +6,13 @@ from datetime import date, timedelta
 
 import msgspec
 
-from veilgrid.billing.addresses import ISSUER
 from veilgrid.billing.archive import (
     ClosedBill,
     check_recipients,
     known_recipients,
     statement_recipients,
 )
-from veilgrid.billing.statements import Address, Bill, Statement, metering_points
+from veilgrid.billing.statements import ISSUER, Address, Bill, Statement, metering_points
 from veilgrid.billing.terms import BillingTerms
 from veilgrid.errors import Finding, invariant
 from veilgrid.invoicing.contacts import Contact

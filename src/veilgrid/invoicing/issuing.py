@@ -8,9 +8,8 @@ from os import PathLike
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from veilgrid.billing.addresses import ISSUER
 from veilgrid.billing.archive import BILL_FILE, ClosedBill, load_revisions, locked
-from veilgrid.billing.statements import Bill
+from veilgrid.billing.statements import ISSUER, Bill
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.invoicing.contacts import Contact, read_contacts
 from veilgrid.invoicing.documents import Invoice

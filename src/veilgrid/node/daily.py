@@ -16,7 +16,6 @@ from typing import Final
 
 from veilgrid.admin.members.service import serve_changes
 from veilgrid.community.billing.bills import BillRenderer
-from veilgrid.community.community import open_context
 from veilgrid.community.daily.ports import PlanningJob
 from veilgrid.community.daily.schedule import RETRY_S, LocalInputs, PlanningSchedule, Rehearsal
 from veilgrid.community.deployment_file import MPC_SCHEMES, DeploymentFile
@@ -30,6 +29,7 @@ from veilgrid.errors import SetupError, VeilgridError
 from veilgrid.machine import Compute, Computed, Effect, Event, NodeId
 from veilgrid.node.health import StatusRegistry
 from veilgrid.node.imbalance_settlement import settling_in_background
+from veilgrid.node.machines import open_context
 from veilgrid.node.main import Planner
 from veilgrid.node.runner import MachineFactory, running_services
 from veilgrid.runtime.codec import Codec

@@ -20,13 +20,7 @@ import msgspec
 from veilgrid.community.daily.messages import DailyInputs, Declaration, OperatorInputs, Reading
 from veilgrid.community.daily.ports import PlanRequest, PlanResult
 from veilgrid.community.daily.public_parameters import make_declaration
-from veilgrid.community.daily.sources import (
-    Quantity,
-    Source,
-    net_of_vat,
-    read_inputs_file,
-    take_reading,
-)
+from veilgrid.community.daily.sources import Quantity, Source, net_of_vat
 from veilgrid.community.daily.store import membership_changes, run_deployment, settings_for_run
 from veilgrid.community.gate_closure import PlanningRun
 from veilgrid.community.settings import INPUTS_FILE, Settings
@@ -38,8 +32,10 @@ from veilgrid.errors import (
     Unreachable,
     VeilgridError,
 )
+from veilgrid.feeds.sources import read_inputs_file, take_reading
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.lindistflow import describe_row
+from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.home.day_files import (
     data_warnings,
     has_joint_plan,
@@ -303,7 +299,7 @@ class Planner:
         return self.options.out or settings.deployment_path.parent / "plans"
 
     def fetch(
-        self, source: Source, quantity: Quantity, typical: Scenario, horizon: Horizon
+        self, source: Source, quantity: Quantity, typical: ScenarioData, horizon: Horizon
     ) -> Reading:
         """Read a public source as the charter names it, and any other as ``inputs.toml`` does."""
         try:
@@ -319,7 +315,7 @@ class Planner:
         if not source.source:
             return Reading(problem=f"the operator's {INPUTS_FILE} names no source")
         try:
-            reading = take_reading(source, quantity, folder, typical, horizon)
+            reading = take_reading(source, quantity, folder, Scenario.of(typical), horizon)
         except Exception:  # noqa: BLE001 - one response must not end all parties at once
             _log.exception("the %s source has caused an unexpected error", quantity)
             return Reading(problem="the response has caused an unexpected error")
@@ -331,7 +327,7 @@ class Planner:
         return msgspec.structs.replace(reading, notes=(*notes, *reading.notes))
 
     def declare(
-        self, run: PlanningRun, inputs: OperatorInputs, typical: Scenario
+        self, run: PlanningRun, inputs: OperatorInputs, typical: ScenarioData
     ) -> Declaration | None:
         """Take the snapshot of the member's files, and return the structure of its sites."""
         try:

@@ -12,27 +12,24 @@ from functools import cache, partial
 from pathlib import Path
 from typing import Final
 
+from veilgrid.admin.operator.openadr import OpenAdrServer
 from veilgrid.community.billing.bills import BILLS_FOLDER, Archive, BillRenderer
-from veilgrid.community.community import common_services
 from veilgrid.community.daily.billing_rules import billing_rules
-from veilgrid.community.flexibility.openadr import OpenAdrServer
-from veilgrid.community.mqtt import Broker
-from veilgrid.community.operator import operator_machine
-from veilgrid.community.party import party_machine
 from veilgrid.community.process import Context, ProcessMachine
 from veilgrid.community.settings import INPUTS_FILE, Settings
-from veilgrid.community.site import site_machine
 from veilgrid.community.status import ServiceStatus
 from veilgrid.errors import VeilgridError
+from veilgrid.feeds.http_client import read_secret_file
+from veilgrid.feeds.mqtt import Broker, configured_broker
 from veilgrid.home.connectors.connector import CONNECTOR, Connector
 from veilgrid.home.controller import Controller
 from veilgrid.home.day_files import reports_folder
 from veilgrid.home.devices.agent import DeviceAgent, StoredPlans
 from veilgrid.home.devices.http import device_handler
-from veilgrid.home.devices.meter_inputs import read_secret_file
 from veilgrid.home.devices.mqtt_link import DeviceLink
 from veilgrid.home.setpoint_file import SetpointFile
 from veilgrid.node.health import ThreadServer
+from veilgrid.node.machines import common_services, operator_machine, party_machine, site_machine
 
 _POLL_S: Final = 1.0
 _RETRY_S: Final = 5.0
@@ -133,7 +130,7 @@ def _device_tasks(
             status.set_failure(_DEVICE_SERVER, "")
             stopped.wait()
 
-    if (broker := settings.broker) is not None:
+    if (broker := configured_broker(settings)) is not None:
         tasks[_DEVICES] = partial(serve_mqtt, broker)
     if settings.file.http is not None and (token_path := settings.http_token_path) is not None:
         tasks[_DEVICE_SERVER] = partial(serve_http, settings.file.http.address, token_path)

@@ -1,6 +1,6 @@
 """Serialisation of a scenario to files, from which the same scenario can be read back."""
 
-from veilgrid.scenario.content import ScenarioData
+from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.scenario.files.branches import format_branches
 from veilgrid.scenario.files.buses import format_buses
 from veilgrid.scenario.files.contracts import format_contracts

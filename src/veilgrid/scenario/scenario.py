@@ -5,20 +5,14 @@ object with ``joinpath(name)`` whose result can read or write bytes, such as a `
 the result of ``importlib.resources.files``.
 """
 
-from collections.abc import Collection, Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Mapping
+from dataclasses import dataclass, fields
 from typing import TYPE_CHECKING, Protocol
 
-import numpy as np
-
 from veilgrid.errors import Finding, ScenarioError
-from veilgrid.grid.contract import add_contract_charges, capped_sell_price, charges_of
-from veilgrid.grid.day import Day
-from veilgrid.grid.devices import Device
-from veilgrid.grid.site_rules import build_site
+from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.scenario import BUNDLED_DAY as BUNDLED_DAY
 from veilgrid.scenario._save import format_scenario
-from veilgrid.scenario.content import ScenarioData
 from veilgrid.scenario.discovery import may_be_input, refers_to_table
 from veilgrid.scenario.load import FILES, read_files
 from veilgrid.tables.reader import merge_repeated_findings
@@ -78,6 +72,11 @@ class Scenario(ScenarioData):
     remarks
         The warnings that were raised while the files were read.
     """
+
+    @classmethod
+    def of(cls, data: ScenarioData) -> "Scenario":
+        """Return a scenario with these data, which can be written to files."""
+        return cls(**{field.name: getattr(data, field.name) for field in fields(data)})
 
     @classmethod
     def read(
@@ -176,47 +175,3 @@ class Scenario(ScenarioData):
         from veilgrid.scenario._dataframes import files_to_tables
 
         return files_to_tables(self.files())
-
-    def own_part(self, buses: Collection[str]) -> "Scenario":
-        """Return a scenario with only the devices, loads and contracts of these buses.
-
-        The network, horizon and tariff are unchanged, and the loads of other buses are zero.
-        """
-        is_selected = np.array([bus.name in buses for bus in self.network.buses])[:, np.newaxis]
-        return replace(
-            self,
-            devices=tuple(device for device in self.devices if device.bus in buses),
-            load_p_mw=np.where(is_selected, self.load_p_mw, 0.0),
-            load_q_mvar=np.where(is_selected, self.load_q_mvar, 0.0),
-            contracts=tuple(contract for contract in self.contracts if contract.bus in buses),
-            remarks=(),
-        )
-
-    def day(self) -> Day:
-        """Convert the scenario to the per-unit dispatch problem of its horizon.
-
-        The problem has one site per bus, which holds the load, devices and contract of that bus.
-        """
-        network, horizon = self.network, self.horizon
-        base, hours = network.base_mva, horizon.hours
-        devices_at: dict[str, list[Device]] = {}
-        for device in self.devices:
-            devices_at.setdefault(device.bus, []).append(device)
-        names = [str(bus.name) for bus in network.buses]
-        charges = charges_of(self.contracts, names, self.buy, self.sell)
-        contracts = {contract.bus: contract for contract in self.contracts}
-        sites = []
-        for index, bus in enumerate(network.buses):
-            devices_and_contract = devices_at.get(bus.name, []), contracts.get(bus.name)
-            loads = self.load_p_mw[index], self.load_q_mvar[index]
-            site = build_site(network, index, *devices_and_contract, horizon, loads)
-            sites.append(add_contract_charges(site, charges[index], horizon, base))
-        return Day(
-            name=self.name,
-            horizon=horizon,
-            network=network,
-            sites=tuple(sites),
-            buy=self.buy * (hours * base),
-            sell=capped_sell_price(self.buy, self.sell) * (hours * base),
-            currency=self.currency,
-        )

@@ -6,8 +6,8 @@ from typing import Any
 
 import numpy as np
 
+from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.scenario._toml import parse_toml
-from veilgrid.scenario.content import ScenarioData
 from veilgrid.tables.reader import (
     Diagnostics,
     decode_text,

@@ -18,7 +18,7 @@ from veilgrid.coordination.public.sparsity import ProblemShape
 from veilgrid.errors import ConfigError, Finding
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.scenario.scenario import Scenario
+from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.sealed.size_limits import check_size
 
 FORMAT: Final = 1
@@ -60,7 +60,7 @@ class PublicParametersFile:
     public: PublicDay
 
     @classmethod
-    def of(cls, scenario: Scenario) -> "PublicParametersFile":
+    def of(cls, scenario: ScenarioData) -> "PublicParametersFile":
         """Extract the public parameters from a scenario.
 
         Raises
@@ -108,7 +108,10 @@ class PublicParametersFile:
 
 
 def find_mismatches(
-    scenario: Scenario, day: Day, own_buses: Collection[str], parameters_file: PublicParametersFile
+    scenario: ScenarioData,
+    day: Day,
+    own_buses: Collection[str],
+    parameters_file: PublicParametersFile,
 ) -> Iterator[str]:
     """Yield each difference between a site owner's scenario and the public parameters.
 

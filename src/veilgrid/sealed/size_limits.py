@@ -6,13 +6,13 @@ from veilgrid.coordination.integer_decisions import needs_fixed_decisions
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import INNER_RADIUS, Limits
-from veilgrid.scenario.scenario import Scenario
+from veilgrid.grid.scenario_data import ScenarioData
 
 SIZE_MAX: Final = 500_000
 """Maximum buses times intervals; a party holds about 27 kB for each until the certificate."""
 
 
-def check_size(day: Day | Scenario) -> None:
+def check_size(day: Day | ScenarioData) -> None:
     """Raise :class:`InputError` for a day that would take a party tens of gigabytes."""
     buses, intervals = len(day.network.buses), day.horizon.interval_count
     if buses * intervals > SIZE_MAX:

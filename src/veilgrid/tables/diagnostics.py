@@ -1,33 +1,19 @@
-"""Collect validation errors and warnings, and format parts of their messages.
+"""Merge the validation errors of a table, and format parts of their messages.
 
 A ``Finding`` is one error or warning: its location, the problem and advice on how to fix it.
 """
 
-import difflib
 import re
 from collections.abc import Iterable
 
+from veilgrid.diagnostics import LISTED_NAMES_MAX as LISTED_NAMES_MAX
+from veilgrid.diagnostics import Diagnostics as Diagnostics
+from veilgrid.diagnostics import format_names as format_names
+from veilgrid.diagnostics import suggest_name as suggest_name
 from veilgrid.errors import Finding
 
-LISTED_NAMES_MAX = 6
 MERGE_THRESHOLD = 4
 """The number of similar errors from which they are merged into one."""
-
-
-class Diagnostics:
-    """A collector of validation errors and warnings, in the order of discovery."""
-
-    def __init__(self) -> None:
-        self.errors: list[Finding] = []
-        self.warnings: list[Finding] = []
-
-    def add_error(self, where: str, problem: str, advice: str = "") -> None:
-        """Record an error."""
-        self.errors.append(Finding(where, problem, advice))
-
-    def add_warning(self, where: str, problem: str, advice: str = "") -> None:
-        """Record a warning."""
-        self.warnings.append(Finding(where, problem, advice))
 
 
 def merge_repeated_findings(findings: Iterable[Finding]) -> list[Finding]:
@@ -53,25 +39,11 @@ def merge_repeated_findings(findings: Iterable[Finding]) -> list[Finding]:
     return merged
 
 
-def format_names(names: Iterable[object]) -> str:
-    """Join the first few names, and count the rest."""
-    listed = [str(name) for name in names]
-    more = len(listed) - LISTED_NAMES_MAX
-    return ", ".join(listed[:LISTED_NAMES_MAX]) + (f" and {more} more" if more > 0 else "")
-
-
 def format_more_rows(count: int, where: str = "") -> str:
     """Return a phrase that counts further rows with the same error; empty if there are none."""
     return f"; {count} more row{'s' * (count > 1)} {where} likewise".replace("  ", " ") * (
         count > 0
     )
-
-
-def suggest_name(name: str, known: Iterable[str]) -> str:
-    """Suggest the known name that is closest to ``name``; empty if none is close."""
-    lowered = {candidate.lower(): candidate for candidate in known}
-    close = difflib.get_close_matches(name.lower(), list(lowered), n=1, cutoff=0.7)
-    return f"did you mean {lowered[close[0]]}?" if close else ""
 
 
 def quote_text(text: str) -> str:

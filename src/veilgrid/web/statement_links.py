@@ -20,13 +20,13 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 from starlette.routing import Route
 
-from veilgrid.community.billing.bills import READINGS_SUFFIX
-from veilgrid.community.billing.links import (
+from veilgrid.admin.operator.links import (
     LinkedStatement,
     archive_folder,
     find_link,
     linked_statements,
 )
+from veilgrid.community.billing.bills import READINGS_SUFFIX
 from veilgrid.community.settings import Settings
 from veilgrid.errors import VeilgridError
 from veilgrid.invoicing.register import REGISTER_FOLDER, load_batches

@@ -15,19 +15,20 @@ from msgspec.structs import replace
 
 from veilgrid.admin.enrolment import HOST_SEED_FILE, LOG_ID_FILE, REQUEST_SUFFIX, read_request
 from veilgrid.admin.folder_files import PORT_MAX, STATUS_PORT_OFFSET, node_text
+from veilgrid.admin.founding import founding_record
 from veilgrid.admin.maintenance import renew_certificate
 from veilgrid.admin.members.edits import mark_unedited
 from veilgrid.admin.members.host import Host, provisional_state
-from veilgrid.admin.next_day import (
-    PUBLIC_PARAMETERS_FILE,
-    PUBLIC_SCENARIO_FOLDER,
-    write_public_scenario,
-)
+from veilgrid.admin.next_day import write_public_scenario
 from veilgrid.community.billing.contracts import MEMBERS_FILE, SHARES_FILE
 from veilgrid.community.daily.messages import toml_text
 from veilgrid.community.daily.sources import InputsFile, charter_inputs
-from veilgrid.community.deployment_file import METER_FILES_FOLDER, validate_deployment
-from veilgrid.community.founding import founding_record
+from veilgrid.community.deployment_file import (
+    METER_FILES_FOLDER,
+    PUBLIC_PARAMETERS_FILE,
+    PUBLIC_SCENARIO_FOLDER,
+    validate_deployment,
+)
 from veilgrid.community.log import folder as log_folder
 from veilgrid.community.log.changes import enact
 from veilgrid.community.log.execution import first_configuration

@@ -9,6 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from veilgrid.admin.enrolment import SigningRequest, check_host
+from veilgrid.admin.founding import installed_files
 from veilgrid.admin.members.admission import make_admission
 from veilgrid.admin.members.descriptions import rules_of
 from veilgrid.admin.members.edits import KEY_PREFIX, PROCESS_PREFIX, edited_items
@@ -16,9 +17,8 @@ from veilgrid.admin.members.host import Host, Outcome
 from veilgrid.admin.members.membership import write_admission
 from veilgrid.admin.members.network import public_scenario, with_connection
 from veilgrid.admin.members.rules import check_charter, with_values
-from veilgrid.admin.next_day import PUBLIC_PARAMETERS_FILE, PUBLIC_SCENARIO_FOLDER
 from veilgrid.community.daily.sources import QUANTITIES, InputsFile, charter_inputs
-from veilgrid.community.founding import installed_files
+from veilgrid.community.deployment_file import PUBLIC_PARAMETERS_FILE, PUBLIC_SCENARIO_FOLDER
 from veilgrid.community.log.records import (
     LOCAL_KEYS,
     ChangeCharter,

@@ -14,8 +14,12 @@ import msgspec
 
 from veilgrid.admin.enrolment import SAFER_WHEN_HIGHER
 from veilgrid.admin.members.network import public_scenario
-from veilgrid.admin.next_day import PUBLIC_PARAMETERS_FILE, PUBLIC_SCENARIO_FOLDER
-from veilgrid.community.deployment_file import DeploymentFile, ProcessEntry
+from veilgrid.community.deployment_file import (
+    PUBLIC_PARAMETERS_FILE,
+    PUBLIC_SCENARIO_FOLDER,
+    DeploymentFile,
+    ProcessEntry,
+)
 from veilgrid.community.log.approvals import count_approvals, join_approvals, operator_organisation
 from veilgrid.community.log.changes import enact
 from veilgrid.community.log.records import (

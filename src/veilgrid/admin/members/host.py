@@ -13,9 +13,9 @@ from typing import Final, Literal
 
 import msgspec
 
+from veilgrid.admin.founding import founding_record
 from veilgrid.admin.members.descriptions import change_id
 from veilgrid.admin.members.rules import check_charter
-from veilgrid.community.founding import founding_record
 from veilgrid.community.log import outbox
 from veilgrid.community.log.application import apply
 from veilgrid.community.log.approvals import count_approvals

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
-from veilgrid.admin.next_day import PUBLIC_SCENARIO_FOLDER
+from veilgrid.community.deployment_file import PUBLIC_SCENARIO_FOLDER
 from veilgrid.community.log.records import Charter
 from veilgrid.errors import Finding, InputError
 from veilgrid.home.add_device import with_row

@@ -14,9 +14,9 @@ from typing import Final, Literal
 
 import msgspec
 
-from veilgrid.community.http_client import connection_problem
 from veilgrid.community.settings import Settings
 from veilgrid.errors import SetupError, Unreachable, VeilgridError
+from veilgrid.feeds.http_client import connection_problem
 from veilgrid.pki import anonymous_client_context
 from veilgrid.signature import Signer, verify
 

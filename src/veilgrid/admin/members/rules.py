@@ -6,12 +6,16 @@ from typing import Any, TypeVar, get_args, get_origin
 import msgspec
 
 from veilgrid.admin.members.network import public_scenario
-from veilgrid.admin.next_day import PUBLIC_PARAMETERS_FILE
 from veilgrid.billing.inputs.members import check_meters_on_all_days, read_contracts, read_shares
 from veilgrid.community.billing.contracts import MEMBERS_FILE, SHARES_FILE
 from veilgrid.community.daily.billing_rules import billing_rules
 from veilgrid.community.daily.sources import InputsFile
-from veilgrid.community.deployment_file import INPUTS_FILE, DeploymentFile, validate_deployment
+from veilgrid.community.deployment_file import (
+    INPUTS_FILE,
+    PUBLIC_PARAMETERS_FILE,
+    DeploymentFile,
+    validate_deployment,
+)
 from veilgrid.community.log.records import Charter
 from veilgrid.community.rules_upgrade import check_supported
 from veilgrid.config import load

@@ -8,10 +8,10 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from veilgrid.billing.readings import fill_gaps, raise_errors
+from veilgrid.billing.readings import raise_errors
 from veilgrid.billing.statements import Bill
 from veilgrid.billing.terms import BillingTerms, Connection
-from veilgrid.billing.totals import MeterSeries
+from veilgrid.billing.totals import MeterSeries, fill_gaps
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.meters.model import Meter, MeterData, MeterOptions

@@ -12,8 +12,8 @@ from typing import Final
 import click
 import msgspec
 
-from veilgrid.community.http_client import fetch, tls_context
 from veilgrid.errors import Finding, InputError, SetupError, TransportError
+from veilgrid.feeds.http_client import fetch, tls_context
 from veilgrid.files import write_file
 from veilgrid.home.devices.meter_inputs import HttpCredentials
 from veilgrid.source.battery import BatteryState

@@ -32,8 +32,8 @@ from veilgrid.cli.analytics._send_market import (
     print_amounts,
     warn_of_price,
 )
-from veilgrid.community.mqtt import parse_broker
 from veilgrid.errors import Finding, InputError
+from veilgrid.feeds.mqtt import parse_broker
 from veilgrid.home.devices.meter_inputs import (
     HttpCredentials,
     IntervalMeter,

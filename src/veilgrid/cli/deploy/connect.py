@@ -14,6 +14,7 @@ import msgspec
 
 from veilgrid.community.settings import Settings, local_node_files, read_settings
 from veilgrid.errors import Finding, InputError
+from veilgrid.feeds.http_client import read_secret_file
 from veilgrid.home.connectors import setup
 from veilgrid.home.connectors.connection import (
     Connection,
@@ -23,7 +24,6 @@ from veilgrid.home.connectors.connection import (
 )
 from veilgrid.home.connectors.home_assistant.picks import sensor_roles
 from veilgrid.home.connectors.member_devices import GRID_NAME, SetupRequest
-from veilgrid.home.devices.meter_inputs import read_secret_file
 
 _Decorator = Callable[[Callable[..., int]], Callable[..., int]]
 _RATING = click.FloatRange(0, 1e6, min_open=True)

@@ -17,13 +17,13 @@ from typing import NamedTuple
 import click
 
 from veilgrid.cli.interrupt import graceful_shutdown
-from veilgrid.community.mqtt import DISCOVERY_PREFIX, TOPIC_PREFIX, parse_broker
-from veilgrid.community.settings import read_settings
+from veilgrid.community.settings import DISCOVERY_PREFIX, TOPIC_PREFIX, read_settings
 from veilgrid.errors import Finding, InputError
+from veilgrid.feeds.http_client import read_secret_file
+from veilgrid.feeds.mqtt import parse_broker
 from veilgrid.home.day_files import reports_folder
 from veilgrid.home.devices.agent import DeviceAgent, ScheduleProvider, StoredPlans
 from veilgrid.home.devices.http import device_handler
-from veilgrid.home.devices.meter_inputs import read_secret_file
 from veilgrid.home.devices.mqtt_link import DeviceLink
 from veilgrid.home.devices.mqtt_topics import Schedule, schedules_from_table, topic_label
 from veilgrid.home.devices.site_signals import SiteSignals, site_signals

@@ -28,13 +28,7 @@ from veilgrid.admin import scaffold
 from veilgrid.admin.enrolment import BUNDLE_SUFFIX, BUNDLES_FOLDER, read_request
 from veilgrid.admin.folder_files import FIXED_TARIFF, inputs_text
 from veilgrid.admin.keys import KeyFolder
-from veilgrid.admin.next_day import (
-    PUBLIC_PARAMETERS_FILE,
-    PUBLIC_SCENARIO_FOLDER,
-    InputsOfProcess,
-    NextDay,
-    write_next_day,
-)
+from veilgrid.admin.next_day import InputsOfProcess, NextDay, write_next_day
 from veilgrid.admin.service_files import write_services
 from veilgrid.billing.sharing import SharingKey
 from veilgrid.billing.terms_input import parse_amount, parse_community_price
@@ -45,6 +39,8 @@ from veilgrid.community.deployment_file import (
     GROUP_SIZE_MIN,
     PARTIES_MAX,
     POWER_LIMIT_KW,
+    PUBLIC_PARAMETERS_FILE,
+    PUBLIC_SCENARIO_FOLDER,
 )
 from veilgrid.community.settings import (
     COMETBFT_PORT_OFFSET,

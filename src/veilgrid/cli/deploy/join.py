@@ -33,7 +33,6 @@ from veilgrid.admin.members.join import Joined, join_with_admission, join_with_i
 from veilgrid.admin.service_files import write_services
 from veilgrid.cli.deploy.charter import change_text, progress_text
 from veilgrid.community.log.folder import log_id
-from veilgrid.community.mqtt import parse_broker
 from veilgrid.community.settings import (
     DEPLOYMENT_FILE,
     ROLES,
@@ -44,6 +43,7 @@ from veilgrid.community.settings import (
 )
 from veilgrid.community.state import LOG_BASE
 from veilgrid.errors import Finding, InputError, VeilgridError
+from veilgrid.feeds.mqtt import parse_broker
 from veilgrid.files import PRIVATE_FILE, write_file
 from veilgrid.home.member_data import unchanged_folder_notices
 

@@ -201,7 +201,7 @@ def link(
     Example:
       veilgrid member link dso home-2 --url https://bills.example.org/
     """
-    from veilgrid.community.billing.links import create_links, operator_settings, revoke_links
+    from veilgrid.admin.operator.links import create_links, operator_settings, revoke_links
 
     operator = operator_settings(folder)
     if revoke:

@@ -11,7 +11,7 @@ nor sent again after a reconnect, because that would revive a value that has exp
 from collections.abc import Callable
 from typing import Any
 
-from veilgrid.community.mqtt import Broker, describe_connect_failure, make_client
+from veilgrid.feeds.mqtt import Broker, describe_connect_failure, make_client
 from veilgrid.home.devices.mqtt_topics import Message, entity_message, topic_label
 
 

@@ -69,6 +69,7 @@ from veilgrid.committee.server.source_updates import wait_for_local_change, wait
 from veilgrid.committee.server.statements import create_desk
 from veilgrid.committee.server.upstream import Forwarder, find_invitation
 from veilgrid.community.settings import Settings
+from veilgrid.feeds.mqtt import configured_broker
 from veilgrid.machine import Machine, NodeId, Received
 from veilgrid.mpc.session.messages import MEMBERS_MIN, Outcome
 from veilgrid.mpc.session.run_local import RoundTimeouts
@@ -129,7 +130,7 @@ class CommitteeProcess:
         folder = self.out or settings.deployment_path.parent / RESULTS_FOLDER
         results = ResultsLog(folder / f"{settings.node}.jsonl")
         self.status_registry.result_lines.extend(results.recent)
-        broker = settings.broker
+        broker = configured_broker(settings)
         publisher = None if broker is None else ResultPublisher(broker, _log.warning)
         if publisher is not None:
             for line in results.recent:

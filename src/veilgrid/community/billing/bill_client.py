@@ -12,10 +12,9 @@ from nacl.exceptions import CryptoError
 from nacl.public import PrivateKey, PublicKey, SealedBox
 
 from veilgrid.billing import protocol
-from veilgrid.billing.addresses import ISSUER
 from veilgrid.billing.archive import changed_terms
 from veilgrid.billing.protocol import Proof
-from veilgrid.billing.statements import Bill
+from veilgrid.billing.statements import ISSUER, Bill
 from veilgrid.billing.totals import MeterSeries
 from veilgrid.community.billing.bill_messages import (
     BillDelivery,

@@ -14,11 +14,11 @@ from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
-from veilgrid.billing.addresses import ISSUER
 from veilgrid.billing.archive import ClosedBill, check_overlap, load_revisions, write_bill
 from veilgrid.billing.protocol import Proof, open_proof
 from veilgrid.billing.rates import RateTable
 from veilgrid.billing.statements import (
+    ISSUER,
     Address,
     Bill,
     Statement,

@@ -13,15 +13,14 @@ from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from veilgrid.billing.inputs.members import Contracts, read_contracts, read_shares
-from veilgrid.billing.terms import Assignment, Member
+from veilgrid.billing.terms import Assignment, Member, name_key
 from veilgrid.community.billing.bill_messages import Account, BillJob
 from veilgrid.community.daily.billing_rules import billing_rules
 from veilgrid.community.log.records import Charter, is_run_by_operator
+from veilgrid.diagnostics import Diagnostics, format_names, suggest_name
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.discovery import InputFile
-from veilgrid.tables.encoding import fold_name
-from veilgrid.tables.reader import Diagnostics, format_names, suggest_name
 
 MEMBERS_FILE: Final = "members.csv"
 SHARES_FILE: Final = "shares.csv"
@@ -184,10 +183,10 @@ def _check_meters(job: BillJob) -> None:
         job.terms.connections(), job.terms.connection_mask(), strict=True
     ):
         name = job.meter_name(connection)
-        earlier = uses.get(fold_name(name), np.zeros_like(is_billed))
+        earlier = uses.get(name_key(name), np.zeros_like(is_billed))
         if (earlier & is_billed).any():
             problem = f"would bill the meter {name} twice"
             raise InputError(
                 [Finding(MEMBERS_FILE, problem, "give each member a meter of its own")]
             )
-        uses[fold_name(name)] = earlier | is_billed
+        uses[name_key(name)] = earlier | is_billed

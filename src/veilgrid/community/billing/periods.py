@@ -15,7 +15,7 @@ from zoneinfo import ZoneInfo
 import numpy as np
 from msgspec.structs import replace
 
-from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, Member
+from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, Member, name_key
 from veilgrid.community.billing.bill_messages import SLOT_COUNT, Account, BillJob
 from veilgrid.community.billing.contracts import (
     MEMBERS_FILE,
@@ -33,18 +33,18 @@ from veilgrid.community.log.records import Charter
 from veilgrid.community.log.view import LogState, add_days
 from veilgrid.community.settings import DeploymentFile
 from veilgrid.community.state import BILLING_RETENTION_DAYS
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.home.meters import HOLD_S
 from veilgrid.machine import NodeId
-from veilgrid.tables.encoding import fold_name
-from veilgrid.tables.reader import Diagnostics
 
 MISSED_DAYS_MAX: Final = 7
 """The prices of a day are used for at most this many missed days after it."""
 _CORRECTION_DAYS: Final = {"month": (30, 90), "week": (14, 60), "day": (7, 45)}
 """The days after a period's end on which it can be corrected."""
+_WAIT_MIN_S: Final = 1020.0
+"""A meter may report the last interval of a period this late."""
 _MANUAL_BILLING_ADVICE: Final = "bill it with `veilgrid bill`"
 _ESTIMATED: Final = "has estimated prices"
 _PRICE_FACTOR_MAX: Final = 100
@@ -77,7 +77,7 @@ class Period(NamedTuple):
         if index >= SLOT_COUNT:
             return math.inf
         deployment = self.deployment
-        wait = timedelta(seconds=max(3600 * deployment.billing_wait_hours, HOLD_S))
+        wait = timedelta(seconds=max(3600 * deployment.billing_wait_hours, _WAIT_MIN_S))
         days = (0, *_CORRECTION_DAYS[deployment.billing_period])[index]
         end = datetime.combine(self.end, time(), ZoneInfo(deployment.zone))
         return (end + max(timedelta(days), wait + timedelta(index))).timestamp()
@@ -220,11 +220,11 @@ def _first_job(log: LogState, directory: Directory, period: Period) -> BillJob:
 
 def _with_admissions(log: LogState, job: BillJob) -> BillJob:
     """Add each member's power, and its metering point unless a contract names that meter."""
-    named, accounts = {fold_name(job.meter_name(c)) for c in job.terms.connections()}, {}
+    named, accounts = {name_key(job.meter_name(c)) for c in job.terms.connections()}, {}
     for name, account in job.accounts.items():
         if member := log.members.get(account.node):
             join = member.join
-            is_usable = len(join.buses) == 1 and fold_name(join.metering_point) not in named
+            is_usable = len(join.buses) == 1 and name_key(join.metering_point) not in named
             point = join.metering_point if is_usable else ""
             accounts[name] = replace(account, metering_point=point, power_kw=join.power_kw or None)
     return replace(job, accounts=job.accounts | accounts)

@@ -34,9 +34,9 @@ from veilgrid.community.directory import is_run_by_operator
 from veilgrid.community.log.records import Topic
 from veilgrid.community.log.view import LogState
 from veilgrid.community.process import Context, Service
+from veilgrid.diagnostics import format_names
 from veilgrid.machine import Effect, NodeId
 from veilgrid.signature import verify
-from veilgrid.tables.reader import format_names
 
 RECEIPT_DOMAIN: Final = "billing/1/receipt"
 NO_RESULT: Final = b""

@@ -3,18 +3,15 @@
 The *typical day* is a scenario's undated default profiles and tariff.
 """
 
-from collections.abc import Mapping
 from dataclasses import fields, is_dataclass, replace
 from datetime import UTC, date, datetime, timedelta
 from typing import Any
 
 import numpy as np
 
-from veilgrid.errors import ClockChange, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Integers
-from veilgrid.scenario.for_date import move_to_date, table_names_in
-from veilgrid.scenario.scenario import Scenario
+from veilgrid.grid.scenario_data import AnyScenario
 
 
 def horizon_on(typical: Horizon, day: str, zone: str, *, keep_length: bool = False) -> Horizon:
@@ -45,7 +42,7 @@ def source_intervals(source: Horizon, target: Horizon) -> Integers:
     return np.asarray(distance.argmin(axis=1), dtype=np.int64)
 
 
-def move_to_horizon(scenario: Scenario, horizon: Horizon) -> Scenario:
+def move_to_horizon(scenario: AnyScenario, horizon: Horizon) -> AnyScenario:
     """Return the scenario on another horizon, its series and windows at the same clock times."""
     source = scenario.horizon
     index = source_intervals(source, horizon)
@@ -70,58 +67,8 @@ def move_to_horizon(scenario: Scenario, horizon: Horizon) -> Scenario:
             return replace(value, **{key: convert(key, getattr(value, key)) for key in names})
         return value
 
-    result: Scenario = convert("scenario", scenario)
+    result: AnyScenario = convert("scenario", scenario)
     return replace(result, horizon=horizon)
-
-
-def scenario_on(
-    typical: Scenario, horizon: Horizon, files: Mapping[str, bytes], price_unit: str = ""
-) -> Scenario:
-    """Return a typical day on ``horizon``; the tables among ``files`` replace its own.
-
-    On the day of a clock change, a table may have the rows of that day or those of an ordinary one.
-    Prices without a unit are in ``price_unit``, or else per MWh.
-
-    Raises
-    ------
-    InputError
-        A table is invalid.
-    """
-    day, scenario = horizon.start[:10], move_to_horizon(typical, horizon)
-    if not table_names_in(files):
-        return scenario
-
-    def with_tables(base: Scenario) -> Scenario:
-        if not price_unit:
-            return move_to_date(base, day, "", files)
-        settings = f'price_unit = "{price_unit}"\n'.encode() + base.files()["scenario.toml"]
-        return move_to_date(base, day, "", {**files, "scenario.toml": settings})
-
-    try:
-        dated = with_tables(scenario)
-    except InputError as error:
-        if horizon.interval_count == typical.horizon.interval_count:
-            raise
-        standard_day = replace(horizon, interval_count=typical.horizon.interval_count, time_zone="")
-        try:
-            return move_to_horizon(with_tables(move_to_horizon(typical, standard_day)), horizon)
-        except InputError:
-            raise error from None
-    warnings = tuple(warning for warning in dated.remarks if not isinstance(warning, ClockChange))
-    return replace(dated, remarks=warnings)
-
-
-def states_price_unit(typical: Scenario, horizon: Horizon, files: Mapping[str, bytes]) -> bool:
-    """Return whether the valid tariff table among ``files`` states the unit of all its prices.
-
-    A table can do so in many ways, so this tests whether another default unit changes the prices.
-    """
-    per_mwh = scenario_on(typical, horizon, files)
-    try:
-        per_kwh = scenario_on(typical, horizon, files, f"{typical.currency}/kWh")
-    except InputError:  # The other unit has made the prices implausible.
-        return False
-    return np.array_equal(per_mwh.buy, per_kwh.buy) and np.array_equal(per_mwh.sell, per_kwh.sell)
 
 
 def _wall_minutes(horizon: Horizon) -> Integers:

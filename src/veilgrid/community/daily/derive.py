@@ -12,7 +12,6 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from veilgrid.admin.next_day import PUBLIC_PARAMETERS_FILE
 from veilgrid.community.daily.messages import (
     DailyInputs,
     Declaration,
@@ -23,7 +22,7 @@ from veilgrid.community.daily.messages import (
 from veilgrid.community.daily.prices import day_terms, limit_of, prices_of, runs_of
 from veilgrid.community.daily.public_parameters import build_public_parameters, declared_shape
 from veilgrid.community.daily.rules import with_planning_prices
-from veilgrid.community.deployment_file import DeploymentFile
+from veilgrid.community.deployment_file import PUBLIC_PARAMETERS_FILE, DeploymentFile
 from veilgrid.community.gate_closure import PlanningRun
 from veilgrid.community.log.records import Topic, is_run_by_operator
 from veilgrid.community.log.view import LogState

@@ -33,8 +33,8 @@ from veilgrid.community.log.records import Close, Submit, Topic
 from veilgrid.community.log.view import add_days
 from veilgrid.community.settings import Settings
 from veilgrid.community.state import DAILY_INPUTS, DATA_SNAPSHOTS, PLANS, SKIPPED_INPUTS, StateError
+from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.machine import Compute, Effect
-from veilgrid.scenario.scenario import Scenario
 
 _SMALL_GROUP_TIMEOUTS: Final = 10
 """The parties wait this many timeouts for a group that is large enough."""
@@ -296,7 +296,7 @@ class Gate:
             ),
         )
 
-    def _public_scenario(self, run: PlanningRun, inputs: OperatorInputs | None) -> Scenario:
+    def _public_scenario(self, run: PlanningRun, inputs: OperatorInputs | None) -> ScenarioData:
         """Return the charter's network and, for a site, its members' own prices."""
         typical = day_terms(self._log.state, run.day).typical
         if inputs is None or self._me.role != "site":

@@ -11,13 +11,15 @@ from veilgrid.community.daily.calendar import move_to_horizon
 from veilgrid.community.daily.messages import OperatorInputs
 from veilgrid.community.log.records import Charter
 from veilgrid.control.member_tariffs import with_member_tariffs
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import InputError
+from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.scenario.discovery import InputFile
-from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import Diagnostics
 
 
-def with_member_prices(typical: Scenario, charter: Charter, inputs: OperatorInputs) -> Scenario:
+def with_member_prices(
+    typical: ScenarioData, charter: Charter, inputs: OperatorInputs
+) -> ScenarioData:
     """Return the charter's public scenario with a contract for each member that has own prices.
 
     The result is read by a site for itself, and nothing that the parties agree on follows from it.

@@ -11,7 +11,7 @@ from veilgrid.community.daily.messages import DailyInputs, Declaration, Operator
 from veilgrid.community.daily.sources import Quantity, Source
 from veilgrid.community.gate_closure import PlanningRun
 from veilgrid.grid.horizon import Horizon
-from veilgrid.scenario.scenario import Scenario
+from veilgrid.grid.scenario_data import ScenarioData
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +41,7 @@ class PlanRequest:
     run: PlanningRun
     until_s: float
     daily_inputs: DailyInputs | None = None
-    typical: Scenario | None = None
+    typical: ScenarioData | None = None
     has_left: bool = False
     skip_reason: str = ""
 
@@ -58,12 +58,12 @@ class PlanningPorts(Protocol):
     """The input and output of daily planning."""
 
     def fetch(
-        self, source: Source, quantity: Quantity, typical: Scenario, horizon: Horizon
+        self, source: Source, quantity: Quantity, typical: ScenarioData, horizon: Horizon
     ) -> Reading:
         """Read a source of the charter. Only the operator is asked for one that is not public."""
 
     def declare(
-        self, run: PlanningRun, inputs: OperatorInputs, typical: Scenario
+        self, run: PlanningRun, inputs: OperatorInputs, typical: ScenarioData
     ) -> Declaration | None:
         """Take a site process's snapshot and return its structure; None to be asked again."""
 

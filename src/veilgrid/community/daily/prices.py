@@ -15,10 +15,10 @@ from typing import Final, NamedTuple
 import msgspec
 import numpy as np
 
-from veilgrid.admin.next_day import PUBLIC_SCENARIO_FOLDER
 from veilgrid.community.daily.calendar import horizon_on, source_intervals
 from veilgrid.community.daily.messages import Reading
 from veilgrid.community.daily.sources import InputsFile, Quantity, Source, net_of_vat, vat_warnings
+from veilgrid.community.deployment_file import PUBLIC_SCENARIO_FOLDER
 from veilgrid.community.gate_closure import PlanningRun
 from veilgrid.community.log.records import Charter, Topic
 from veilgrid.community.log.view import LogState, add_days

@@ -21,7 +21,7 @@ from veilgrid.coordination.public.sparsity import ProblemShape
 from veilgrid.grid.devices import Generator
 from veilgrid.grid.lindistflow import Limits, LimitTightening
 from veilgrid.grid.network import BusId, Floats, Network
-from veilgrid.scenario.scenario import Scenario
+from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.sealed.public_parameters_file import PublicParametersFile
 
 _RANGE_MW: Final = (2.0**-14, 2.0**10)
@@ -29,7 +29,7 @@ _PER_INTERVAL_MAX: Final = 1000
 """Bound on the variables and rows of one site in each interval."""
 
 
-def make_declaration(scenario: Scenario, buses: Collection[str]) -> Declaration:
+def make_declaration(scenario: ScenarioData, buses: Collection[str]) -> Declaration:
     """Return the structure of a member's sites that the public parameters need."""
     sites = []
     for site in scenario.day().sites:
@@ -103,7 +103,7 @@ def declared_shape(site: DeclaredSite, interval_count: int) -> ProblemShape:
 
 
 def build_public_parameters(
-    typical: Scenario,
+    typical: ScenarioData,
     base_parameters: PublicParametersFile | None,
     inputs: OperatorInputs,
     sites: Sequence[DeclaredSite],

@@ -6,8 +6,7 @@ import numpy as np
 from veilgrid.community.daily.billing_rules import sharing_rules
 from veilgrid.community.daily.messages import OperatorInputs
 from veilgrid.community.daily.store import run_deployment
-from veilgrid.control.bid import planning_buy_price
-from veilgrid.control.terms import SharingRules
+from veilgrid.control.terms import SharingRules, planning_buy_price
 
 
 def announced_rules(inputs: OperatorInputs) -> SharingRules:

@@ -15,8 +15,8 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from veilgrid.admin.next_day import PUBLIC_PARAMETERS_FILE
 from veilgrid.community.daily.messages import DailyInputs, OperatorInputs, toml_text
+from veilgrid.community.deployment_file import PUBLIC_PARAMETERS_FILE
 from veilgrid.community.gate_closure import RUN_ID, PlanningRun, local_gate_closure
 from veilgrid.community.settings import DEPLOYMENT_FILE, DeploymentFile, Settings
 from veilgrid.community.state import (

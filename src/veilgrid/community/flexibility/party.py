@@ -27,6 +27,7 @@ from veilgrid.community.sums.messages import (
 from veilgrid.community.sums.plan_slot import PlanSlot
 from veilgrid.community.sums.schedule import Schedule
 from veilgrid.control.flexibility.availability import RATE_SCALE, Availability
+from veilgrid.diagnostics import format_names
 from veilgrid.machine import Computed, Effect, NodeId, Received, Send, TimerFired
 from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Submission
 from veilgrid.mpc.field.fields import UInt64Array
@@ -36,7 +37,6 @@ from veilgrid.mpc.inputs.layout import Integers, Layout
 from veilgrid.mpc.rounds import Round
 from veilgrid.sealed.iteration.inputs import input_shares
 from veilgrid.signature import derive_decryption_key
-from veilgrid.tables.diagnostics import format_names
 
 _INTAKE_S: Final = 20.0
 """Once a quorum of inputs has arrived, the parties wait this long for the rest."""

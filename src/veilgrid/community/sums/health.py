@@ -4,7 +4,7 @@ from typing import Final
 
 from veilgrid.community.status import DAY_SUMS, ENVELOPES, LIVE_SUMS, ServiceStatus
 from veilgrid.community.sums.messages import SlotResult
-from veilgrid.tables.diagnostics import format_names
+from veilgrid.diagnostics import format_names
 
 _SERVICES: Final = {"day": DAY_SUMS, "envelope": ENVELOPES}
 _FAILURES_MAX: Final = 5

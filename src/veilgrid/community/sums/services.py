@@ -1,4 +1,4 @@
-"""The sums as services of the three roles. Each restarts when the charter changes its terms."""
+"""The sums as services of parties and operator, which restart when the charter changes."""
 
 import math
 from typing import Any
@@ -10,8 +10,6 @@ from veilgrid.community.sums.messages import Reports, Slot, SlotResult, SumMessa
 from veilgrid.community.sums.operator_audit import OperatorAudit, ReadMeters
 from veilgrid.community.sums.party_sums import PartySums
 from veilgrid.community.sums.schedule import Schedule
-from veilgrid.community.sums.site_sums import SiteSums
-from veilgrid.home.controller import Controller
 from veilgrid.machine import Computed, Effect, NodeId, TimerFired
 from veilgrid.signature import derive_decryption_key
 
@@ -61,46 +59,6 @@ class PartySumService(Service):
                 randomness=context.randomness,
                 status=context.status,
             )
-        )
-
-
-class SiteSumService(Service):
-    """Connects the controller with the parties, and keeps it under the charter in force."""
-
-    messages = SlotResult
-    needs_charter = False
-
-    def __init__(self, context: Context, controller: Controller) -> None:
-        self._context = context
-        self._start(controller)
-
-    def due_s(self) -> float:
-        """Return the start of the next live slot, or the time to repeat a plan's input."""
-        return self.sums.due_s()
-
-    def on_wake(self) -> list[Effect]:
-        """Submit the inputs that are due."""
-        context, controller = self._context, self.sums.controller
-        controller.settings = context.settings
-        if not self._schedule.is_current:
-            self._start(controller)
-        return self.sums.on_tick(context.clock(), context.connected())
-
-    def on_message(self, sender: NodeId, message: Any) -> list[Effect]:
-        """Handle a party's report."""
-        self.sums.on_result(sender, message)
-        return [] if message.slot.kind == "live" else self.on_wake()  # Envelopes follow the sums.
-
-    def _start(self, controller: Controller) -> None:
-        context, self._schedule = self._context, Schedule(self._context.directory)
-        self.sums = SiteSums(
-            context.settings.node,
-            self._schedule,
-            controller,
-            signer=context.signer,
-            randomness=context.randomness,
-            status=context.status,
-            now_s=context.clock(),
         )
 
 

@@ -7,10 +7,10 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from veilgrid.community.http_client import tls_context
 from veilgrid.community.settings import Settings
 from veilgrid.community.state import CONNECTION, CONNECTOR_REPORT
 from veilgrid.errors import Finding, InputError
+from veilgrid.feeds.http_client import tls_context
 from veilgrid.i18n.notices import Notice
 
 System = Literal["home-assistant", "evcc"]

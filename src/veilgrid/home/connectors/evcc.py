@@ -17,10 +17,10 @@ from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 from veilgrid.community.gate_closure import PlanningRun
-from veilgrid.community.http_client import ErrorResponse, fetch
 from veilgrid.community.settings import Settings
 from veilgrid.community.state import StateError
 from veilgrid.errors import InputError, TransportError
+from veilgrid.feeds.http_client import ErrorResponse, fetch
 from veilgrid.grid.devices import ElectricVehicleCharger
 from veilgrid.home.connectors.connection import Connection
 from veilgrid.home.connectors.session import NORMAL, Order

@@ -15,9 +15,9 @@ from typing import Any, Final
 
 import click
 
-from veilgrid.community.http_client import fetch, tls_context
-from veilgrid.community.mqtt import Broker, describe_connect_failure, make_client
-from veilgrid.errors import Finding, InputError, SetupError, TransportError
+from veilgrid.errors import TransportError
+from veilgrid.feeds.http_client import fetch, read_secret_file, tls_context
+from veilgrid.feeds.mqtt import Broker, describe_connect_failure, make_client
 from veilgrid.source.messages import RoundOffer
 
 _STALE_INTERVALS: Final = 2
@@ -329,14 +329,3 @@ class TopicReader:
         """Disconnect from the broker."""
         self._client.disconnect()
         self._client.loop_stop()
-
-
-def read_secret_file(path: Path) -> str:
-    """Return the password or token that a file holds."""
-    try:
-        secret = path.read_text("utf-8").partition("\n")[0].strip()
-    except OSError as error:
-        raise SetupError(f"{path} cannot be read ({error.strerror})") from None
-    if not secret:
-        raise InputError([Finding(str(path), "its first line is empty")])
-    return secret

@@ -13,9 +13,9 @@ from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from veilgrid.community.http_client import connection_problem
-from veilgrid.community.mqtt import Broker, make_client
 from veilgrid.errors import TransportError
+from veilgrid.feeds.http_client import connection_problem
+from veilgrid.feeds.mqtt import Broker, make_client
 from veilgrid.home.devices.agent import DeviceAgent
 from veilgrid.home.devices.mqtt_topics import (
     LiveSetpoint,

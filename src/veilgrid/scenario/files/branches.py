@@ -7,8 +7,8 @@ import math
 from dataclasses import replace
 
 from veilgrid.grid.network import Branch, BusId
+from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.scenario import topology
-from veilgrid.scenario.content import ScenarioData
 from veilgrid.scenario.files._zero_sequence import (
     ZERO_SEQUENCE_COLUMNS,
     read_zero_sequence,

@@ -4,7 +4,7 @@
 """
 
 from veilgrid.grid.network import BUS_KINDS, VOLTAGE_RANGE_PU, Branch, Bus, BusId, Network
-from veilgrid.scenario.content import ScenarioData
+from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.settings import FILE as SETTINGS_FILE
 from veilgrid.tables.aliases import BUS_SYNONYMS, normalise_spellings

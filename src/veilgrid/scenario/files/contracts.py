@@ -12,8 +12,8 @@ import numpy as np
 
 from veilgrid.grid.contract import Contract
 from veilgrid.grid.network import BusId, Floats
+from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.grid.site import PHASES
-from veilgrid.scenario.content import ScenarioData
 from veilgrid.scenario.files._device_rules import PHASE_ADVICE, format_series, read_phase
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.plausibility import MAJOR_CURRENCIES, POWER_PER_KV

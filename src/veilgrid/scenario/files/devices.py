@@ -14,7 +14,7 @@ from veilgrid.errors import Finding, InputError, MissingValue
 from veilgrid.grid.devices import DEVICE_KINDS, Battery, Device, ElectricVehicleCharger, HeatPump
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId
-from veilgrid.scenario.content import ScenarioData
+from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.scenario.files._device_rules import (
     COP_FILE,
     PHASE_ADVICE,

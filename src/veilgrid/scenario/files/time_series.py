@@ -13,7 +13,7 @@ import numpy as np
 
 from veilgrid.errors import Finding
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.content import ScenarioData
+from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.scenario.downloads.headers import is_auxiliary
 from veilgrid.scenario.downloads.price_formula import FORMULA_EXAMPLE, PriceFormula
 from veilgrid.scenario.downloads.sources import TARIFF_FILE, SourceOptions, section_header

@@ -12,12 +12,12 @@ from typing import Final
 import numpy as np
 
 from veilgrid.errors import Finding, InputError
+from veilgrid.grid.gaps import estimate_gaps
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.metered.exports import series_csv, warn_of_netting
 from veilgrid.scenario.metered.series import feed_in_device
 from veilgrid.scenario.meters.assembly import SUBSTATION
-from veilgrid.scenario.meters.gaps import estimate_gaps
 from veilgrid.scenario.meters.model import Meter, MeterData, Quality
 from veilgrid.scenario.settings import toml_line
 from veilgrid.tables.diagnostics import Diagnostics, format_names, suggest_name

@@ -14,19 +14,16 @@ import msgspec
 
 from veilgrid.backtesting.hardware import Hardware
 from veilgrid.community.billing.bills import BILLS_FOLDER, Archive, BillRenderer, BillStore
-from veilgrid.community.community import open_context
 from veilgrid.community.deployment_file import ProcessEntry
 from veilgrid.community.log.folder import export, install
 from veilgrid.community.log.outbox import post
 from veilgrid.community.log.records import Operation
 from veilgrid.community.messages import Message
-from veilgrid.community.operator import operator_machine
-from veilgrid.community.party import party_machine
 from veilgrid.community.planning import PlanningService
 from veilgrid.community.process import WAKE, ProcessMachine
-from veilgrid.community.site import site_machine
 from veilgrid.community.state import StateError
 from veilgrid.machine import Effect, NodeId, Send, TimerFired
+from veilgrid.node.machines import open_context, operator_machine, party_machine, site_machine
 from veilgrid.runtime.simulator import FaultModel, World
 from veilgrid.secret import SeededRandomness
 from veilgrid.study.community.faults import PowerCut

@@ -9,10 +9,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from veilgrid.admin.folder_files import entry_text, node_text, write_new
-from veilgrid.admin.next_day import PUBLIC_PARAMETERS_FILE, write_public_scenario
+from veilgrid.admin.next_day import write_public_scenario
 from veilgrid.community.deployment_file import (
     DEPLOYMENT_FILE,
     FORMAT,
+    PUBLIC_PARAMETERS_FILE,
     ProcessEntry,
     Role,
     read_deployment,

@@ -30,6 +30,7 @@ from veilgrid.coordination.public.public_day import standalone_cost, standalone_
 from veilgrid.files import write_file
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.home.day_files import NO_PLAN_FILE, store_plan
 from veilgrid.node.role import site_plan_json
 from veilgrid.scenario.scenario import Scenario
@@ -125,13 +126,13 @@ class ClearPorts:
         self._snapshot_of: OperatorInputs | None = None
 
     def fetch(
-        self, _source: Source, _quantity: Quantity, _typical: Scenario, horizon: Horizon
+        self, _source: Source, _quantity: Quantity, _typical: ScenarioData, horizon: Horizon
     ) -> Reading:
         """Read the purchase prices, which are the only quantity with a source."""
         return self._planner.prices(horizon)
 
     def declare(
-        self, _run: PlanningRun, inputs: OperatorInputs, _typical: Scenario
+        self, _run: PlanningRun, inputs: OperatorInputs, _typical: ScenarioData
     ) -> Declaration | None:
         """Store the site's bid as its snapshot, and return its structure."""
         try:

@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Self
 from urllib.parse import urlsplit
 
-from veilgrid.community.http_client import ErrorResponse, connection_problem, fetch
 from veilgrid.errors import HandshakeFailed, SetupError, TransportError
+from veilgrid.feeds.http_client import ErrorResponse, connection_problem, fetch
 from veilgrid.home.connectors.connection import Connection
 
 _LOGIN_ADVICE: Final = (

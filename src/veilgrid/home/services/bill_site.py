@@ -20,16 +20,16 @@ from veilgrid.community.billing.bill_client import (
 )
 from veilgrid.community.billing.bill_messages import SLOT_COUNT, BillJob, BillSlot, Claims
 from veilgrid.community.billing.bills import READINGS_SUFFIX, BillStore, CollectedBill
-from veilgrid.community.billing.site_readings import (
-    bare_claims,
-    load_local_readings,
-    read_own_meters,
-)
 from veilgrid.community.billing.slots import SlotState
 from veilgrid.community.billing.supplied import energies_kwh, supplied_series
 from veilgrid.community.process import Context
 from veilgrid.community.state import BILLS_SENT
 from veilgrid.errors import Finding
+from veilgrid.home.services.site_readings import (
+    bare_claims,
+    load_local_readings,
+    read_own_meters,
+)
 from veilgrid.tables.reader import Diagnostics
 
 _DEVIATION_MAX: Final = 0.05

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import parse_qsl, quote_plus, urlsplit
 
-from veilgrid.errors import SetupError, TransportError
+from veilgrid.errors import Finding, InputError, SetupError, TransportError
 
 LENGTH_MAX: Final = 1 << 24
 _ERROR_BODY_MAX: Final = 1 << 14
@@ -134,3 +134,14 @@ def connection_problem(error: object) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"has a certificate that is not trusted ({error.verify_message}); check the CA file"
     return f"gives no answer ({error})"
+
+
+def read_secret_file(path: Path) -> str:
+    """Return the password or token that a file holds."""
+    try:
+        secret = path.read_text("utf-8").partition("\n")[0].strip()
+    except OSError as error:
+        raise SetupError(f"{path} cannot be read ({error.strerror})") from None
+    if not secret:
+        raise InputError([Finding(str(path), "its first line is empty")])
+    return secret

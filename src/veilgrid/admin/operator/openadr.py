@@ -7,14 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from veilgrid.community.daily.openadr import (
-    REQUEST_NAME,
-    Ven,
-    event_limits,
-    flexibility_reports,
-    shortfall_reports,
-)
-from veilgrid.community.daily.sources import Source, connect_ven, read_inputs_file
+from veilgrid.community.daily.sources import Source
 from veilgrid.community.flexibility.requests import (
     DURATION_MAX_S,
     confirmed_requests,
@@ -37,6 +30,14 @@ from veilgrid.control.flexibility.terms import (
     request_at,
 )
 from veilgrid.errors import VeilgridError
+from veilgrid.feeds.openadr import (
+    REQUEST_NAME,
+    Ven,
+    event_limits,
+    flexibility_reports,
+    shortfall_reports,
+)
+from veilgrid.feeds.sources import connect_ven, read_inputs_file
 from veilgrid.machine import Compute, Computed, Effect, TimerFired
 
 POLL_S: Final = 30.0

@@ -6,11 +6,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from veilgrid.community.http_client import connection_problem
+from veilgrid.community.settings import DISCOVERY_PREFIX, TOPIC_PREFIX, Settings
 from veilgrid.errors import Finding, InputError, SetupError
+from veilgrid.feeds.http_client import connection_problem
 
-TOPIC_PREFIX: Final = "veilgrid"
-DISCOVERY_PREFIX: Final = "homeassistant"
 _PORT: Final = 1883
 _TLS_PORT: Final = 8883
 
@@ -80,6 +79,20 @@ def parse_broker(
         prefix=prefix,
         discovery=discovery,
     )
+
+
+def configured_broker(settings: Settings) -> Broker | None:
+    """Return the broker that the file of a process names, if any."""
+    mqtt = settings.file.mqtt
+    if mqtt is None:
+        return None
+    password, ca_file = (
+        (settings.path.parent / name).resolve() if name else None
+        for name in (mqtt.password_file, mqtt.authority)
+    )
+    where = f"{settings.path}, key mqtt"
+    names = {"prefix": mqtt.prefix, "discovery": mqtt.discovery}
+    return parse_broker(mqtt.broker, mqtt.user, password, ca_file, where=where, **names)
 
 
 def describe_connect_failure() -> str:

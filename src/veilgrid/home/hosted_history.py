@@ -7,11 +7,11 @@ from typing import Final
 import numpy as np
 
 from veilgrid.community.billing.contracts import load_contracts
-from veilgrid.community.billing.meter_files import MeterFiles
 from veilgrid.community.directory import is_run_by_operator, member_buses
 from veilgrid.community.log.folder import read_state
 from veilgrid.community.settings import Settings
 from veilgrid.errors import VeilgridError
+from veilgrid.feeds.meter_files import MeterFiles
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.tables.reader import Diagnostics

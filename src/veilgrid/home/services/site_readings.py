@@ -15,11 +15,11 @@ from veilgrid.billing.totals import MeterSeries
 from veilgrid.community.billing.bill_messages import BillJob
 from veilgrid.community.billing.periods import day_horizons, interval_at
 from veilgrid.community.billing.supplied import fill_directions
-from veilgrid.community.flexibility.site import shifted_kwh
 from veilgrid.community.settings import Settings
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.home.meters import MeterHistory
+from veilgrid.home.services.site_flexibility import shifted_kwh
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.for_date import is_readings_file
 from veilgrid.scenario.meters.model import Meter, MeterOptions, Quality

@@ -17,15 +17,15 @@ from urllib.parse import urlencode
 
 from msgspec.structs import replace
 
-from veilgrid.community.daily.price_feeds import (
+from veilgrid.control.flexibility.terms import Firm, Request
+from veilgrid.feeds.http_client import ErrorResponse, fetch
+from veilgrid.feeds.price_feeds import (
     Rate,
     parse_duration_s,
     parse_number,
     parse_time,
     power_unit_factor,
 )
-from veilgrid.community.http_client import ErrorResponse, fetch
-from veilgrid.control.flexibility.terms import Firm, Request
 
 LIMIT_TYPES: Final = "IMPORT_CAPACITY_LIMIT", "EXPORT_CAPACITY_LIMIT"
 SUBSCRIPTION_TYPES: Final = {

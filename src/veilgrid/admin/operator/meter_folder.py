@@ -4,8 +4,8 @@ from collections.abc import Collection, Mapping
 
 import numpy as np
 
-from veilgrid.community.billing.meter_files import MeterFiles
 from veilgrid.community.directory import Directory
+from veilgrid.feeds.meter_files import MeterFiles
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.tables.reader import Diagnostics

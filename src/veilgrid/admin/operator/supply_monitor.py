@@ -3,14 +3,14 @@
 import logging
 from collections.abc import Mapping, Sequence
 
+from veilgrid.admin.operator.supply import Supply, plan_supply
 from veilgrid.community.billing.bill_messages import BillJob, SuppliedMeter
-from veilgrid.community.billing.meter_files import MeterFiles
 from veilgrid.community.billing.periods import Period
-from veilgrid.community.billing.supplied import Supply, plan_supply
 from veilgrid.community.log.approvals import is_vouched_for
 from veilgrid.community.process import Context
 from veilgrid.community.state import SUPPLIED_READINGS
 from veilgrid.errors import InputError
+from veilgrid.feeds.meter_files import MeterFiles
 from veilgrid.tables.reader import format_names
 
 _log = logging.getLogger("veilgrid.node")

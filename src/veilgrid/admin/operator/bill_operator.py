@@ -13,14 +13,16 @@ from zoneinfo import ZoneInfo
 
 from msgspec.structs import replace
 
-from veilgrid.billing.addresses import ISSUER, keep_recipients
-from veilgrid.billing.statements import Address, Bill, substation_warnings
+from veilgrid.admin.operator.bill_tables import SubstationMeter, read_operator_addresses
+from veilgrid.admin.operator.supply import Supply, unconfirmed_feed_in
+from veilgrid.admin.operator.supply_monitor import SupplyMonitor
+from veilgrid.billing.addresses import keep_recipients
+from veilgrid.billing.statements import ISSUER, Address, Bill, substation_warnings
 from veilgrid.billing.terms import BillingTerms
 from veilgrid.billing.totals import MICRO
 from veilgrid.community.billing.bill_client import BillingClient, Draft
 from veilgrid.community.billing.bill_messages import BillJob, Claims
 from veilgrid.community.billing.bill_status import RunState, RunStatus
-from veilgrid.community.billing.bill_tables import SubstationMeter, read_operator_addresses
 from veilgrid.community.billing.bills import (
     FINAL_ADVICE,
     BillStore,
@@ -31,8 +33,7 @@ from veilgrid.community.billing.bills import (
 )
 from veilgrid.community.billing.periods import Period, make_bill_job
 from veilgrid.community.billing.slots import SlotState, is_group_large_enough
-from veilgrid.community.billing.supplied import Supply, supplied_series, unconfirmed_feed_in
-from veilgrid.community.billing.supply_monitor import SupplyMonitor
+from veilgrid.community.billing.supplied import supplied_series
 from veilgrid.community.deployment_file import METER_FILES_FOLDER
 from veilgrid.community.process import Context
 from veilgrid.community.settings import parties_needed

@@ -3,10 +3,11 @@
 import math
 from collections.abc import Collection
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 import numpy as np
 
+from veilgrid.community.process import Context, Service
 from veilgrid.community.status import ServiceStatus
 from veilgrid.community.sums.messages import Reports, Slot, SlotInput, SlotResult
 from veilgrid.community.sums.schedule import Schedule
@@ -173,3 +174,43 @@ class SiteSums:
             randomness=self._randomness,
         )
         return SlotInput(slot, submission)
+
+
+class SiteSumService(Service):
+    """Connects the controller with the parties, and keeps it under the charter in force."""
+
+    messages = SlotResult
+    needs_charter = False
+
+    def __init__(self, context: Context, controller: Controller) -> None:
+        self._context = context
+        self._start(controller)
+
+    def due_s(self) -> float:
+        """Return the start of the next live slot, or the time to repeat a plan's input."""
+        return self.sums.due_s()
+
+    def on_wake(self) -> list[Effect]:
+        """Submit the inputs that are due."""
+        context, controller = self._context, self.sums.controller
+        controller.settings = context.settings
+        if not self._schedule.is_current:
+            self._start(controller)
+        return self.sums.on_tick(context.clock(), context.connected())
+
+    def on_message(self, sender: NodeId, message: Any) -> list[Effect]:
+        """Handle a party's report."""
+        self.sums.on_result(sender, message)
+        return [] if message.slot.kind == "live" else self.on_wake()  # Envelopes follow the sums.
+
+    def _start(self, controller: Controller) -> None:
+        context, self._schedule = self._context, Schedule(self._context.directory)
+        self.sums = SiteSums(
+            context.settings.node,
+            self._schedule,
+            controller,
+            signer=context.signer,
+            randomness=context.randomness,
+            status=context.status,
+            now_s=context.clock(),
+        )

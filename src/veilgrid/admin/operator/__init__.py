@@ -1,0 +1,1 @@
+"""The operator's services that read its own files or talk to outside servers."""
