@@ -51,7 +51,7 @@ from veilgrid.community.billing.slots import (
 from veilgrid.community.daily.messages import Reading
 from veilgrid.community.daily.prices import price_topic
 from veilgrid.community.directory import Directory
-from veilgrid.community.log.records import Close, Leave, Rejection, ReplaceKey, Report, Submit
+from veilgrid.community.log.records import Close, Leave, Rejection, ReplaceKey, Report, Submit, Tick
 from veilgrid.community.messages import Message
 from veilgrid.community.settings import Settings
 from veilgrid.community.state import BILL_ATTEMPTS, BILLS_COLLECTED, MemoryDisk, StateStore
@@ -106,9 +106,9 @@ def sent(street, node, kind):
     return [message for message in messages if isinstance(message, kind)]
 
 
-def new_identity(settings, node=""):
+def new_identity(settings, node="", seed=bytes(range(32))):
     """Return the settings of a process with a new key and an empty disk."""
-    signer = Signer(Secret(bytes(range(32))))
+    signer = Signer(Secret(seed))
 
     class NewSettings(Settings):
         def signer(self):
@@ -720,6 +720,26 @@ def test_a_new_party_corrects_a_bill_on_inputs_that_it_cannot_read(
     street.run(1)
     assert_statements(street, NET_KWH, changed)
     assert sent(street, name, BillRound)
+
+
+@pytest.mark.parametrize("count", [2, 3])
+def test_a_bill_is_corrected_after_most_parties_have_been_replaced(street, count):
+    """Two of the first parties can still use the first inputs. With one, they are sent again."""
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
+    for number, old in enumerate(PARTIES[:count]):
+        street.set_clock(DAY + timedelta(2 + number), 12)
+        street.log.execute(PARTIES[-1], Tick())
+        new = new_identity(street.settings(old), f"party-{5 + number}", bytes([number]) * 32)
+        entries = street.log.state.charters[-1].charter.deployment.process
+        street.change(process=tuple(new.me if p.node == old else p for p in entries))
+        street.stop(old)
+        street.start_as(new)
+    changed = NET_KWH | {"cara": NET_KWH["cara"] + 1}
+    street.write_readings("cara", DAY, changed["cara"])
+    street.run_slot(DAY, 1)
+    assert_statements(street, NET_KWH, changed)
+    assert ("anna-site" in street.slots(DAY)[1].submitters) == (count == 3)
 
 
 def test_a_member_that_has_lost_its_disk_gets_its_statements_again(street):

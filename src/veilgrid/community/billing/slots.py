@@ -254,7 +254,7 @@ def read_slots(log: LogState, period: Period) -> list[SlotState]:
             if last and encoded == SAME_TERMS
             else msgspec.msgpack.decode(encoded, type=BillJob)
         )
-        headers = dict(last.headers) if last and len(last.job.parties) == len(job.parties) else {}
+        headers = _readable_headers(states, job)
         billed = last and (last if last.is_billed else last.billed)
         sources = billed.sources if billed else {}
         for node, payload in topic.submissions.items():
@@ -276,6 +276,22 @@ def read_slots(log: LogState, period: Period) -> list[SlotState]:
         )
         states.append(state)
     return states
+
+
+def _readable_headers(earlier: list[SlotState], job: BillJob) -> dict[str, InputHeader]:
+    """Return the inputs in force that the parties of a slot can still read.
+
+    An input is shared among the parties of its own slot, and it takes t + 1 of them to use it. The
+    senders of the other inputs submit them again.
+    """
+    if not earlier or len(earlier[-1].job.parties) != len(job.parties):
+        return {}
+    keys = set(job.terms.party_keys)
+    return {
+        node: header
+        for node, header in earlier[-1].headers.items()
+        if len(keys.intersection(earlier[header.slot.index].job.terms.party_keys)) > job.degree
+    }
 
 
 def _topic_keys(period: Period) -> list[str]:
