@@ -140,13 +140,22 @@ def propose_move(host: Host, node: str, address: str, port: int | None) -> Outco
 def propose_successor(
     host: Host, request: SigningRequest, replaced: str, start_day: str = ""
 ) -> tuple[Outcome, Path]:
-    """Propose the party and the operator of a request; return the progress and their bundle.
+    """Propose a :func:`successor_change`; return the progress and the newcomer's bundle."""
+    change = successor_change(founded_state(host), request, replaced, start_day)
+    outcome = host.propose(change)
+    return outcome, write_admission(host, request, make_admission(host, change))
+
+
+def successor_change(
+    state: LogState, request: SigningRequest, replaced: str, start_day: str = ""
+) -> ChangeCharter:
+    """Return the change that admits the party and the operator of a request.
 
     A requested party takes the place of ``replaced``, or is added if that is empty. A requested
     operator succeeds the present one, and takes over its vacant and hosted buses.
     """
     check_name("organisation", request.organisation)
-    state, new = founded_state(host), {entry.role: entry for entry in request.entries()}
+    new = {entry.role: entry for entry in request.entries()}
     charter, where = state.charters[-1].charter, f"the request of {request.organisation}"
     role = _server(charter.deployment.process, replaced).role if replaced else "party"
     if role not in new or not new.keys() <= {role, "operator"}:
@@ -170,9 +179,7 @@ def propose_successor(
     if deployment.attested:
         advice = "turn it off first with `veilgrid charter set DIR attested=false`"
         raise InputError([Finding(where, "cannot provide attestation evidence", advice)])
-    change = checked_change(state, Charter.of(deployment, charter.buses, charter.files), start_day)
-    outcome = host.propose(change)
-    return outcome, write_admission(host, request, make_admission(host, change))
+    return checked_change(state, Charter.of(deployment, charter.buses, charter.files), start_day)
 
 
 def _server(entries: Sequence[ProcessEntry], node: str) -> ProcessEntry:
