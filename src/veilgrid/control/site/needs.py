@@ -10,12 +10,11 @@ from veilgrid.control.site.messages import ControlDay, Notice
 from veilgrid.control.site.role import Roles, StoreRole, clip
 from veilgrid.i18n.notices import make_notice
 
-HEAT_RESERVE_HOURS: Final = 0.5
 HEAT_RESERVE_FRACTION: Final = 0.3
-"""A thermal store keeps the heat of half an hour, but at most this fraction of its capacity."""
+"""A thermal store keeps heat for the time in which its pump cannot respond, up to this part."""
 
-DEPARTURE_LATENCIES: Final = 4.0
-"""A car is full this many latencies before its departure, to allow for late sensors and starts."""
+RESPONSE_LATENCIES: Final = 4.0
+"""A need is met this many latencies early, to allow for late sensors and starts."""
 
 _SHORTFALL_KWH: Final = 0.1
 
@@ -57,7 +56,9 @@ def find_needs(
         supply = base * (store.charge_gain * day.model.upper[store.charge])[t + 1 :]
         deficit = float(np.cumsum(demand - supply).max(initial=0.0))
         drain_kw = max(device.drain_kw, 0.25 * role.gain(role.high_kw))
-        reserve = min(HEAT_RESERVE_HOURS * drain_kw, HEAT_RESERVE_FRACTION * role.full)
+        response_s = device.settings.min_off_s + RESPONSE_LATENCIES * device.latency_s
+        reserve = HEAT_RESERVE_FACTOR * drain_kw * response_s / 3600.0
+        reserve = min(reserve, HEAT_RESERVE_FRACTION * role.full)
         floor = max(floor, deficit + reserve)
     elif store.keeps_up_with_plan:
         floor = max(floor, planned)
@@ -94,7 +95,7 @@ def find_leeway(
         device.notices.pop("car_short", None)
     if device.is_plugged is False:
         return Leeway(0.0, 0.0, idle)
-    reserve_s = DEPARTURE_LATENCIES * device.latency_s
+    reserve_s = RESPONSE_LATENCIES * device.latency_s
     if reserve_s and missing > 1e-3 and spare < rate * reserve_s:
         return Leeway(role.high_kw, role.high_kw, idle, is_pressing=True)
     return Leeway(low, high, idle, completing=role.power_for(missing, hours))
