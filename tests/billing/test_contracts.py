@@ -17,7 +17,7 @@ from veilgrid.billing.totals import MeterSeries, compute_totals, to_micro
 from veilgrid.billing.verification import verify_statement
 from veilgrid.mpc.field.fields import decode
 
-RULES = (None, "mean", "dynamic")
+RULES = (None, "mean", "dynamic", "clearing")
 
 
 @pytest.mark.parametrize("key", SHARING_KEYS)
@@ -51,7 +51,7 @@ def flat_parts(totals):
 @pytest.mark.parametrize("key", SHARING_KEYS)
 def test_the_mpc_program_gives_the_plaintext_totals_within_its_bounds(key, monkeypatch):
     monkeypatch.setattr(program, "_BLOCK_READINGS", 36)
-    for seed in range(9):
+    for seed in range(12):
         terms, meters = random_contracts(seed, key, RULES[seed // 3])
         mpc, readings, inputs = BoundChecking(), series_of(terms, meters), {}
         for name, meter in readings.items():
@@ -65,8 +65,8 @@ def test_the_mpc_program_gives_the_plaintext_totals_within_its_bounds(key, monke
 
 
 @pytest.mark.parametrize(("key", "seed"), list(zip(SHARING_KEYS, [0, 1, 8, 3], strict=True)))
-def test_contracts_at_the_dynamic_price_are_billed_and_verified_on_shares(key, seed):
-    terms, meters = random_contracts(seed, key, "dynamic")
+def test_contracts_at_a_metered_price_are_billed_and_verified_on_shares(key, seed):
+    terms, meters = random_contracts(seed, key, "clearing" if seed % 2 else "dynamic")
     readings = series_of(terms, meters)
     run = run_under_mpc(terms, readings, None, 3, seed=1)
     bill = make_bill(run.terms, run.result.totals, run.result.proofs)
@@ -98,9 +98,10 @@ def test_two_way_energy_cannot_be_negative_or_out_of_range_on_shares():
 
 @pytest.mark.parametrize("key", SHARING_KEYS)
 @pytest.mark.parametrize("fee", [0.0, 0.06, 0.12])
-def test_nobody_loses_at_the_dynamic_price_and_the_payments_cancel(key, fee):
+@pytest.mark.parametrize("rule", ["dynamic", "clearing"])
+def test_nobody_loses_at_a_metered_price_and_the_payments_cancel(key, fee, rule):
     net, shares = random_community(4, members=9)
-    terms = community_terms(net, key, shares, price_rule="dynamic", network_fee=fee)[0]
+    terms = community_terms(net, key, shares, price_rule=rule, network_fee=fee)[0]
     result = member_costs(terms, net)
     assert (result.by_interval <= result.alone_by_interval + 1e-9).all()
     totals = [statement.totals for statement in result.bill.statements]
@@ -138,6 +139,40 @@ def test_a_member_that_draws_in_one_interval_learns_its_price_and_others_only_a_
     assert (probe.received_amount / probe.received - 0.05) / 0.25 == pytest.approx(4 / 10)
     net[2] = [4, 3]  # The prices of both intervals change, but their mean does not.
     assert totals_of(net)[1] == steady
+
+
+def test_the_clearing_price_crosses_its_band_alike_in_plaintext_and_on_shares():
+    """Four members have a band of 0.2 kW. Each one's own totals give the prices back."""
+    net_kw = np.array([-3.0, -0.2, -0.1, 0.0, 0.07, 0.2, 0.21, 5.0])
+    terms = community_terms(np.zeros((4, len(net_kw))), "pro-rata", price_rule="clearing")[0]
+    terms = replace(terms, buy=(0.36,) * 8, sell=(-0.1,) * 8, network_fee=0.06)
+    net = terms.horizon.hours * np.array([np.ones(8), np.ones(8), 3 + net_kw, np.full(8, -5.0)])
+    result = member_costs(terms, net)
+    assert result.flows.price == pytest.approx([-0.1, -0.1, 0, 0.1, 0.17, 0.3, 0.3, 0.3])
+    mpc = BoundChecking()
+    inputs = {
+        f"m{row}": mpc.constant(to_micro(series)).with_bound(program.reading_limit(terms))
+        for row, series in enumerate(net)
+    }
+    shared = mpc.run(program.compute_shared_totals(mpc, terms, inputs))
+    for own, statement in zip(shared.totals, result.bill.statements, strict=True):
+        values = [value / program.total_scale(terms) for value in decode(own.data)]
+        np.testing.assert_allclose(values, flat_parts(statement.totals), atol=0.6, rtol=0)
+
+
+def test_a_probe_of_the_clearing_price_learns_the_net_import_only_within_the_band():
+    """The attacker is a member that draws in one interval, and reads its own totals."""
+    flat = {"buy": (0.3, 0.3), "sell": (0.05, 0.05), "price_rule": "clearing"}
+    terms = replace(community_terms(np.zeros((4, 2)), "pro-rata")[0], **flat)
+
+    def probe(neighbour_kw):
+        net = terms.horizon.hours * np.array([[1.0, 0], [1, 1], [neighbour_kw, 5], [-10, -10]])
+        return member_costs(terms, net).bill.statements[0].totals
+
+    assert probe(2.0) == probe(7.0)
+    within = probe(7.9)
+    fraction = (within.received_amount / within.received - 0.05) / 0.25
+    assert 0.4 * fraction - 0.2 == pytest.approx(-0.1, abs=1e-4)
 
 
 @pytest.mark.parametrize(

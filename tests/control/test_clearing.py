@@ -2,17 +2,23 @@
 
 import numpy as np
 import pytest
+from msgspec.structs import replace
 
+from tests.support.billing_oracle import community_terms
+from veilgrid.billing.costs import member_costs
 from veilgrid.control.clearing import (
     BUY_POSITION,
     BUY_STEP,
     CURVE_LENGTH,
     SELL_POSITION,
     SELL_STEP,
+    STEP_KNOTS,
+    SURPLUS_STEP,
+    Band,
     clearing_position,
     exchange_bound,
 )
-from veilgrid.control.terms import SharingRules, SiteTerms
+from veilgrid.control.terms import TRADING_MARGIN, SharingRules, SiteTerms
 from veilgrid.grid.contract import Charges
 
 
@@ -31,15 +37,16 @@ def test_the_position_is_the_furthest_one_within_the_bound() -> None:
         import_max = random.choice([np.inf, random.uniform(-1, 4)])
         export_max = random.choice([np.inf, random.uniform(1, 4)])
         values = np.interp(grid, np.arange(CURVE_LENGTH), curve)
-        fits = values <= exchange_bound(grid, import_max, export_max)
+        band = Band(*sorted(random.integers(2) * random.uniform(-2, 2, 2), reverse=True))
+        fits = values <= exchange_bound(grid, import_max, export_max, band)
         assert not (np.diff(fits.astype(int)) > 0).any()  # A bisection may search for the end.
-        position = clearing_position(curve, import_max, export_max)
+        position = clearing_position(curve, import_max, export_max, band)
         assert position == pytest.approx(grid[fits].max(initial=0), abs=1 / 256)
         regions.add(int(position >= BUY_POSITION) + int(position > SELL_POSITION))
     assert regions == {0, 1, 2}
 
 
-@pytest.mark.parametrize("price", ["dynamic", "mean", 0.02, 0.12, 0.5])
+@pytest.mark.parametrize("price", ["dynamic", "clearing", "mean", 0.02, 0.12, 0.5])
 @pytest.mark.parametrize("key", ["pro-rata", "static"])
 def test_prices_never_rise_along_the_steps(price, key) -> None:
     random = np.random.default_rng(2)
@@ -66,3 +73,20 @@ def test_under_a_fixed_price_a_site_trades_only_at_what_its_bill_has() -> None:
     assert terms.export_prices[0, steps].max() == pytest.approx(0.12 - 0.06 * 0.4, abs=1e-5)
     assert terms.import_prices[0, steps].min() == pytest.approx(0.18, abs=1e-5)
     assert np.ravel(terms.own_prices) == pytest.approx([0.4, 0.08], abs=1e-5)
+
+
+@pytest.mark.parametrize("sell", [0.08, -0.05])
+@pytest.mark.parametrize("vat_percent", [0.0, 19.0])
+def test_at_the_clearing_price_the_bill_charges_what_control_expects(sell, vat_percent) -> None:
+    """The community clears at each price step in turn, and the bill gets only its meters."""
+    rules = SharingRules(price="clearing", network_fee=0.06, vat_percent=vat_percent)
+    steps = SiteTerms.of(np.array([0.3]), np.array([sell]), None, 1.0, 1e-3, rules)
+    band = rules.band_kw(2, 0.3, sell)
+    for step in range(BUY_STEP, SURPLUS_STEP + 1):
+        net_kw = float(exchange_bound(STEP_KNOTS[step] + 1e-9, band=band))
+        terms = community_terms(np.zeros((2, 1)), "pro-rata", price_rule="clearing")[0]
+        terms = replace(terms, buy=(0.3,), sell=(sell,), network_fee=0.06, vat_percent=vat_percent)
+        kwh = terms.horizon.hours * np.array([[500.0 + net_kw], [-500.0]])
+        paid, earned = (member_costs(terms, kwh).by_interval / kwh).ravel()
+        assert paid == pytest.approx(steps.import_prices[0, step], abs=1e-4)
+        assert -1e-4 < earned - steps.export_prices[0, step] < TRADING_MARGIN * 0.3 + 1e-4

@@ -111,6 +111,10 @@ def expected_costs(terms, meters):
         if terms.price_rule == "dynamic":
             ratio = min(1, c.sum() / g.sum()) if g.any() else 1
             price = sell if fee > buy - sell else sell + ratio * (buy - fee - sell)
+        elif terms.price_rule == "clearing":
+            net_kw = (c.sum() - g.sum()) / terms.horizon.hours
+            band_kw = 0.05 * len({member.name for member, _ in rows})
+            price = np.interp(net_kw, [-band_kw, band_kw], [sell, max(buy - fee, sell)])
         else:
             price = (buy + sell) / 2 if terms.price_rule else terms.community_prices[t]
         has_paid = set()

@@ -191,9 +191,6 @@ def open_billing(
     if outside := [name for name in names if name not in meters]:
         problem = f"does not list {format_names(outside)}; they count only in the power flow"
         diagnostics.add_warning(str(members), problem)
-    if any(own.vat_percent or own.credit_vat_percent for m in listed for own in m.assignments):
-        problem = "has VAT rates; the bills use them, but control uses the prices without VAT"
-        diagnostics.add_warning(str(members), problem)
     if own := [str(c.bus) for c in period.contracts if c.buy is not None or c.sell is not None]:
         problem = (
             f"gives {format_names(own)} own prices; their difference from the common tariff is "

@@ -119,6 +119,7 @@ def run_community(
             min_group_size=options.min_group_size,
             has_signal=signal,
             requests=options.requests if signal else (),
+            rules=options.rules,
             faults=options.faults,
         )
         for signal in signals

@@ -17,7 +17,7 @@ from veilgrid.backtesting.faults import Audit, FaultyMeter, connection_kw
 from veilgrid.backtesting.hardware import HARDWARE, Hardware
 from veilgrid.backtesting.household import Household
 from veilgrid.backtesting.requests import RequestOutcome
-from veilgrid.control.clearing import OFFER_LENGTH
+from veilgrid.control.clearing import OFFER_LENGTH, Band
 from veilgrid.control.day_ahead import SiteSchedule
 from veilgrid.control.flexibility.availability import Availability
 from veilgrid.control.flexibility.firm import FlexibilityQuery
@@ -39,7 +39,7 @@ from veilgrid.control.site.headroom import ShortForecast, forecast_headroom
 from veilgrid.control.site.messages import ControlDay, Notice, Reading
 from veilgrid.control.standalone import operate_standalone
 from veilgrid.control.sums import MIN_GROUP_SIZE
-from veilgrid.control.terms import site_terms
+from veilgrid.control.terms import SharingRules, site_terms
 from veilgrid.grid.devices import Device
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
@@ -61,6 +61,7 @@ class _Day(NamedTuple):
     interval_s: float
     limits_kw: Floats
     passive_kw: Mapping[int, Floats]
+    bands_kw: Sequence[Band]
 
 
 class Operation:
@@ -80,6 +81,8 @@ class Operation:
         By how much cars arrive after the start of their windows, by name.
     requests
         Temporary limits without overlaps. Nothing acts on one before its start.
+    rules
+        The rules of the bill, of which the signal needs the price.
     faults
         One of :data:`~veilgrid.backtesting.faults.FAULTS` for some buses.
     """
@@ -96,8 +99,10 @@ class Operation:
         noise_kw: float = NOISE_KW,
         late_s: Mapping[str, float] | None = None,
         requests: Sequence[Request] = (),
+        rules: SharingRules | None = None,
         faults: Mapping[int, str] | None = None,
     ) -> None:
+        self._rules = rules or SharingRules()
         self._faults = {bus: FaultyMeter(fault) for bus, fault in (faults or {}).items()}
         self._audit, self._connections_kw = Audit(seed), dict[int, float]()
         self._names: dict[int, str] = {}
@@ -207,7 +212,10 @@ class Operation:
             self._signal.connections = self._connections_kw
         limits_kw = base_kw * np.array(np.full((2, count), np.inf) if limits is None else limits)
         passive_kw = {bus: base_kw * demand for bus, demand in (passive_demand or {}).items()}
-        self._day, self._steps = _Day(start_s, interval_s, limits_kw, passive_kw), steps
+        member_count = sum(bus not in outside for bus in measured)
+        tariff = zip(actual.buy[:count] / 1e3, actual.sell[:count] / 1e3, strict=True)
+        bands_kw = [self._rules.band_kw(member_count, buy, sell) for buy, sell in tariff]
+        self._day, self._steps = _Day(start_s, interval_s, limits_kw, passive_kw, bands_kw), steps
         for t in range(count):
             self.run_interval(t)
             self._collect_notices(actual.horizon.start[:10])
@@ -348,7 +356,12 @@ class Operation:
         signal.forecasts = {b: kw[t % len(kw)] for b, kw in forecasts if b in members}
         remaining = 0.0 if self._hardware.is_ideal else 1.0 - (now_s - start_s) / day.interval_s
         position = signal.step(
-            offers, *limits_kw, remaining=remaining, elapsed_s=next_s - now_s, share=share
+            offers,
+            *limits_kw,
+            remaining=remaining,
+            elapsed_s=next_s - now_s,
+            share=share,
+            band=day.bands_kw[t],
         )
         if self.timeline:
             self.availability.observe(now_s, [*map(str, offers)], has_signal=position is not None)

@@ -16,7 +16,7 @@ repeated  0                              remaining feed-in / remaining weight
 ========  =============================  ========================================
 
 Divisions are therefore needed only once per interval, and all other work is linear in the number
-of readings. The dynamic price takes one more division per interval and stays secret; only its
+of readings. A metered price takes one more division per interval and stays secret; only its
 products with a member's shared energy, added up over the period, enter the totals. The program
 reveals which meters have a reading out of range and, for the repeated key, the number of passes
 that the whole period needs.
@@ -37,7 +37,7 @@ import numpy as np
 
 from veilgrid import disclosures
 from veilgrid.billing.rates import FACTOR_BITS, Rates, RateTable, price_units
-from veilgrid.billing.terms import PRICE_DECIMALS, WEIGHT_SUM_MAX, BillingTerms
+from veilgrid.billing.terms import METERED_RULES, PRICE_DECIMALS, WEIGHT_SUM_MAX, BillingTerms
 from veilgrid.billing.totals import MICRO, MeterSeries
 from veilgrid.grid.network import Floats, Integers
 from veilgrid.mpc import Mpc, MpcCoroutine, Shares, concatenate
@@ -249,13 +249,21 @@ class _Community:
                 series[row] = self._row(scaled, index).with_bound(self.bound)
 
     def premium(self, demand: Shares, generation: Shares) -> MpcCoroutine[Shares]:
-        """Return how far the dynamic price lies above ``sell``, as in `price_units`.
+        """Return how far a metered price lies above ``sell``, as in `price_units`.
 
         Without feed-in the result is arbitrary, but no energy is shared at that price.
         """
-        spread = self.table.spread_units()
-        shared = _scale((yield from _minimum(self.mpc, demand, generation)), spread)
-        return (yield from _divide(self.mpc, shared, generation, int(spread.max()), 0))
+        mpc, spread = self.mpc, self.table.spread_units()
+        if self.terms.price_rule == "dynamic":
+            whole = generation
+            part = yield from _minimum(mpc, demand, generation)
+        else:
+            band = mpc.constant(self.table.band())
+            whole = band * 2
+            capped = yield from _minimum(mpc, demand + band, generation + whole)
+            floor = yield from _minimum(mpc, demand + band, generation)
+            part = (capped - floor).with_bound(whole.bound)
+        return (yield from _divide(mpc, _scale(part, spread), whole, int(spread.max()), 0))
 
     def find_covered(self, energy: Shares, weight: Shares | None = None) -> MpcCoroutine[_Coverage]:
         """Find the members whose part of ``energy / weight`` covers their import.
@@ -472,7 +480,7 @@ def compute_shared_totals(
     else:
         rule = yield from _static_or_hybrid(community, demand, generation)
     premium = None
-    if terms.price_rule == "dynamic":
+    if terms.price_rule in METERED_RULES:
         premium = yield from community.premium(demand, generation)
     totals = yield from community.member_totals(rule, premium)
     net = community.total(community.drawn) - community.total(community.exported)

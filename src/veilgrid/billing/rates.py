@@ -1,15 +1,17 @@
 """The prices, fees and VAT rates that the billing terms give each meter in each interval.
 
-The price of shared energy is fixed, or follows one of two rules. ``C`` and ``G`` are the import and
-the feed-in that enter the sharing key in an interval, and ``fee`` is the network fee.
+The price of shared energy is fixed, or follows a rule. ``C`` and ``G`` are the import and the
+feed-in that enter the sharing key in an interval, ``spread`` is ``max(0, buy - fee - sell)`` with
+the network fee, and ``w`` is the energy of `BAND_KW` for each member.
 
-=======  ==================================================================
-dynamic  ``sell + min(1, C / G) * max(0, buy - fee - sell)``
-mean     ``(buy + sell) / 2``
-=======  ==================================================================
+========  ==================================================================
+dynamic   ``sell + spread * min(1, C / G)``
+clearing  ``sell + spread * clip((C - G + w) / (2 w), 0, 1)``
+mean      ``(buy + sell) / 2``
+========  ==================================================================
 
-The dynamic price is rounded down to `PRICE_DECIMALS` places by integer arithmetic, so it is the
-same number in plaintext and under MPC.
+The first two are *metered* prices, because they depend on the readings. They are rounded down to
+`PRICE_DECIMALS` places by integer arithmetic, so they are the same in plaintext and under MPC.
 """
 
 import math
@@ -20,7 +22,13 @@ from typing import Final, NamedTuple
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
-from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, PriceRule
+from veilgrid.billing.terms import (
+    BAND_KW,
+    METERED_RULES,
+    PRICE_DECIMALS,
+    BillingTerms,
+    PriceRule,
+)
 from veilgrid.errors import Finding
 from veilgrid.grid.network import Floats, Integers
 
@@ -44,7 +52,7 @@ class VatClass(NamedTuple):
 class Rates(NamedTuple):
     """One connection's conditions by interval, with the meanings that they have in `Assignment`.
 
-    ``price`` and ``credit_price`` are NaN where the dynamic price applies.
+    ``price`` and ``credit_price`` are NaN where a metered price applies.
     """
 
     is_billed: NDArray[np.bool_]
@@ -115,7 +123,7 @@ class RateTable:
         self._price = self._series(terms.community_prices or terms.community_price)
         if terms.price_rule == "mean":
             self._price = ((self.buy + self.sell) / 2).round(PRICE_DECIMALS)
-        elif terms.price_rule == "dynamic":
+        elif terms.price_rule in METERED_RULES:
             self._price = self._series(math.nan)
         self._rows: list[list[int]] = [[] for _ in terms.members]
         for row, connection in enumerate(self.connections):
@@ -129,16 +137,27 @@ class RateTable:
         return self.terms.month_fractions()
 
     def spread_units(self) -> Integers:
-        """Return how far the dynamic price can lie above ``sell``, as in `price_units`."""
+        """Return how far a metered price can lie above ``sell``, as in `price_units`."""
         spread = price_units(self.buy) - price_units(self.network_fee) - price_units(self.sell)
         return spread.clip(min=0)
 
+    def band(self) -> Integers:
+        """Return the ``w`` of the clearing price by interval, in millionths of a kWh."""
+        member_counts = self.terms.membership_mask().sum(axis=0).clip(min=1)
+        band: Integers = member_counts * round(1e6 * BAND_KW * self.terms.horizon.hours)
+        return band
+
     def community_price(self, demand: Integers, generation: Integers) -> Floats:
         """Return the price of shared energy, given the total import and feed-in by interval."""
-        if self.terms.price_rule != "dynamic":
+        if self.terms.price_rule == "dynamic":
+            parts, wholes = np.minimum(demand, generation), generation
+        elif self.terms.price_rule == "clearing":
+            band = self.band()
+            parts, wholes = np.clip(demand - generation + band, 0, 2 * band), 2 * band
+        else:
             return self._price
-        columns = (self.spread_units().tolist(), demand.tolist(), generation.tolist())
-        premium = [s * min(c, g) // g if g else s for s, c, g in zip(*columns, strict=True)]
+        columns = zip(self.spread_units().tolist(), parts.tolist(), wholes.tolist(), strict=True)
+        premium = [spread * part // whole if whole else spread for spread, part, whole in columns]
         price: Floats = (price_units(self.sell) + premium) / 10**PRICE_DECIMALS
         return price
 
@@ -177,7 +196,7 @@ class RateTable:
         changes = np.diff(pairs, prepend=math.nan).any(axis=0)
         classes = dict.fromkeys(VatClass(*pair) for pair in pairs[:, changes].T.tolist())
         prices = {amount: billed(name) for amount, name in _AMOUNT_RATES.items()}
-        # NaN differs from itself, so the dynamic price is never a single price.
+        # NaN differs from itself, so a metered price is never a single price.
         single = {
             a: float(p[0]) if len(p) else 0.0 for a, p in prices.items() if (p == p[:1]).all()
         }
@@ -233,7 +252,7 @@ def price_warnings(
         return []
     if price_rule == "mean":
         price = (buying + selling) // 2
-    elif price_rule == "dynamic":
+    elif price_rule in METERED_RULES:
         price = selling
     warnings = []
 

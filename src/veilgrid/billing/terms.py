@@ -27,8 +27,12 @@ POWER_MAX_KW: Final = 1000.0
 WEIGHT_SUM_MAX: Final = 10**8
 """The sum to which the members' integer weights are scaled if they cannot be exact."""
 
-PriceRule = Literal["dynamic", "mean"]
-PRICE_RULES: Final[tuple[PriceRule, ...]] = ("dynamic", "mean")
+PriceRule = Literal["dynamic", "mean", "clearing"]
+PRICE_RULES: Final[tuple[PriceRule, ...]] = ("dynamic", "mean", "clearing")
+METERED_RULES: Final[tuple[PriceRule, ...]] = ("dynamic", "clearing")
+"""The rules under which the price depends on the readings."""
+BAND_KW: Final = 0.05
+"""The net import per member at which the ``clearing`` price is highest. Bills depend on it."""
 
 
 class Assignment(msgspec.Struct, frozen=True, omit_defaults=True):

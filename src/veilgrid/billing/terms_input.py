@@ -41,7 +41,7 @@ def parse_community_price(
     if rule := price_rule_of(text):
         return 0.0, rule
     if text and not _AMOUNT.fullmatch(text):
-        problem = f"is {text!r}, but a number with a unit, dynamic or mean is needed"
+        problem = f"is {text!r}, but a number with a unit, clearing, dynamic or mean is needed"
         raise InputError([Finding(option, problem, f'for example "0.12 {currency}/kWh"')])
     return parse_amount(text, option, currency, per_kwh=True), None
 

@@ -128,7 +128,7 @@ def _check_amounts(statement: Statement, terms: BillingTerms, rates: MemberRates
 def _check_prices(totals: Totals, table: RateTable, rates: MemberRates) -> list[str]:
     """Check the amounts at varying prices against the lowest and the highest possible price.
 
-    Both the price and its difference from the tariff are bounded. Under the dynamic price, the
+    Both the price and its difference from the tariff are bounded. Under a metered price, the
     latter shows that sharing was no worse than the tariff, even without a signed result.
     """
     highest = table.sell + table.spread_units() / 10**PRICE_DECIMALS

@@ -76,7 +76,8 @@ def _parse_faults(_context: object, _option: object, values: tuple[str, ...]) ->
     default="dynamic",
     show_default=True,
     help='Price of shared energy: an amount such as "0.18 EUR/kWh", dynamic (it follows the '
-    "ratio of the members' demand to their feed-in) or mean (of the grid's buy and sell prices).",
+    "ratio of the members' demand to their feed-in), clearing (the price at which their devices "
+    "balance the two) or mean (of the grid's buy and sell prices).",
 )
 @click.option(
     "--network-fee",

@@ -22,8 +22,10 @@ _FIELDS: Final = {
     "price": "received_price",
     "credit_price": "supplied_price",
     "network_fee": "sharing_fee",
+    "vat_percent": "vat_percent",
+    "credit_vat_percent": "credit_vat_percent",
 }
-"""The field of `Contract` for each price of a member's rates."""
+"""The field of `Contract` for each of a member's rates."""
 
 
 def with_member_tariffs(
@@ -48,7 +50,8 @@ def with_member_tariffs(
         for column, field in _FIELDS.items():
             stated = np.array([_stated_prices(table, row, column) for row in rows])
             prices = np.full(scenario.horizon.interval_count, np.nan)
-            prices[period] = 1e3 * np.take_along_axis(stated, deciding, axis=0)[0]
+            unit = 1.0 if column.endswith("_percent") else 1e3
+            prices[period] = unit * np.take_along_axis(stated, deciding, axis=0)[0]
             if np.isnan(prices).all():
                 continue
             contract = contracts.get(site, Contract(bus=BusId(site)))
@@ -76,7 +79,7 @@ def with_supplier_prices(
 
 
 def _stated_prices(table: RateTable, row: int, column: str) -> Floats:
-    """Return one of a connection's own prices per kWh; NaN where the community's applies."""
+    """Return one of a connection's own rates; NaN where the community's applies."""
     billed: Floats = getattr(table.of_connection(row), column)
     prices = np.full(len(billed), np.nan)
     for own in table.connections[row].assignments:

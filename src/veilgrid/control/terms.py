@@ -4,7 +4,8 @@ The community's bill is lowest if every site imports at ``x + fee`` and exports 
 common price ``x`` lies between the tariff's ``sell`` and its ``buy`` less the network fee on shared
 energy. An owner's bill, however, has the community price in place of ``x``. Each site therefore
 imports at the higher of the two prices and exports at the lower one, so that a device trades with
-the neighbours only if both the community and its owner gain.
+the neighbours only if both the community and its owner gain. Under the ``clearing`` price, the two
+are the same.
 
 A member's own supplier bills only the energy that is not shared. Its prices therefore count at the
 steps at which the community imports or exports, and at no step between them.
@@ -12,12 +13,13 @@ steps at which the community imports or exports, and at no step between them.
 
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Any, Final, Literal
+from typing import Any, Final
 
 import numpy as np
 
 from veilgrid.billing.sharing import SharingKey
-from veilgrid.control.clearing import BUY_STEP, SELL_STEP, SURPLUS_STEP
+from veilgrid.billing.terms import BAND_KW, PriceRule
+from veilgrid.control.clearing import BUY_STEP, NO_BAND, SELL_STEP, SURPLUS_STEP, Band
 from veilgrid.grid.contract import Charges, capped_sell_price, charges_of
 from veilgrid.grid.day import Day
 from veilgrid.grid.devices import Battery
@@ -48,7 +50,7 @@ class SharingRules:
 
     Attributes
     ----------
-    price : ``"dynamic"``, ``"mean"``, or currency/kWh
+    price : the name of a rule, or currency/kWh
         The price of shared energy.
     network_fee : currency/kWh
         The fee on shared energy, which its receiver pays.
@@ -56,12 +58,25 @@ class SharingRules:
         The sharing key.
     may_share_grid_energy
         Whether a battery may feed in energy that it has charged from the grid.
+    vat_percent
+        The tax on a member's charges.
     """
 
-    price: Literal["dynamic", "mean"] | float = "dynamic"
+    price: PriceRule | float = "dynamic"
     network_fee: float = 0.0
     key: SharingKey = "pro-rata"
     may_share_grid_energy: bool = True
+    vat_percent: float = 0.0
+
+    def band_kw(self, member_count: int, buy: float, sell: float) -> Band:
+        """Return the band of the live signal, for an interval's tariff in currency/kWh."""
+        spread = buy - self.network_fee - sell
+        if self.price != "clearing" or self.key == "static" or spread <= 0.0:
+            return NO_BAND
+        # Generation is curtailed at the price of zero, which lies above a negative selling price.
+        lowest = min(max(-sell / spread, 0.0), 1.0)
+        width_kw = BAND_KW * member_count
+        return Band(width_kw, (2.0 * lowest - 1.0) * width_kw)
 
     def restrict_storage(self, scenario: AnyScenario) -> AnyScenario:
         """Return the scenario with batteries that share no energy from the grid, if required.
@@ -98,9 +113,13 @@ class SiteTerms:
     network_fee
         The site's fee on shared energy.
     community_price
-        The price of shared energy, or None if it is dynamic.
+        The price of shared energy, or None if it depends on the readings.
+    is_clearing
+        Whether that price is the common price of each step. Otherwise it is the dynamic price.
     received_price, supplied_price
         The site's own prices in its place; NaN where it has none.
+    vat, credit_vat
+        The tax on the bill's charges and on its credits, as fractions.
     demand_ratio : in [0, 1]
         The expected ratio of the members' demand to their feed-in while the community exports. It
         sets the dynamic price.
@@ -125,8 +144,11 @@ class SiteTerms:
     unshared_export: Floats | float = 0.0
     network_fee: Floats | float = 0.0
     community_price: Floats | None = field(default=None, repr=False)
+    is_clearing: bool = False
     received_price: Floats | float = np.nan
     supplied_price: Floats | float = np.nan
+    vat: Floats | float = 0.0
+    credit_vat: Floats | float = 0.0
     demand_ratio: Floats | float = 0.0
     is_trading: bool = True
     exchange_import_max: Floats | float = np.inf
@@ -151,13 +173,13 @@ class SiteTerms:
         community_price = None
         if rules.price == "mean":
             community_price = (buy + sell) / 2.0
-        elif rules.price != "dynamic":
+        elif not isinstance(rules.price, str):
             community_price = zeros + rules.price * unit_kwh
 
-        def own(prices: Floats | None, default: float) -> Floats | float:
-            if prices is None:
-                return default
-            return np.where(np.isnan(prices), default, prices * (hours * base_mva))
+        def own(
+            rates: Floats | None, default: float, factor: float = hours * base_mva
+        ) -> Floats | float:
+            return default if rates is None else np.where(np.isnan(rates), default, rates * factor)
 
         return cls(
             buy=buy,
@@ -168,8 +190,11 @@ class SiteTerms:
             unshared_export=charges.unshared_export * (hours * base_mva),
             network_fee=own(charges.sharing_fee, rules.network_fee * unit_kwh),
             community_price=community_price,
+            is_clearing=rules.price == "clearing",
             received_price=own(charges.received_price, np.nan),
             supplied_price=own(charges.supplied_price, np.nan),
+            vat=own(charges.vat_percent, 0.01 * rules.vat_percent, 0.01),
+            credit_vat=own(charges.credit_vat_percent, 0.0, 0.01),
             is_trading=rules.key != "static",
             lower=zeros - charges.export_max_mw / base_mva,
             upper=zeros + charges.import_max_mw / base_mva,
@@ -196,10 +221,10 @@ class SiteTerms:
 
     @cached_property
     def has_wedge(self) -> np.ndarray:
-        """Whether fees make energy from a neighbour dearer than the site's own, (interval,)."""
+        """Whether fees or tax make a neighbour's energy dearer than the site's, (interval,)."""
         fees = self.import_price + self.export_price + self.network_fee
         has_fees = np.maximum(fees, fees - self.unshared_import - self.unshared_export) > 0.0
-        return np.asarray(has_fees | (not self.is_trading))
+        return np.asarray(has_fees | (self.vat > self.credit_vat) | (not self.is_trading))
 
     @property
     def import_prices(self) -> Floats:
@@ -225,7 +250,9 @@ class SiteTerms:
         high = buy - fee
         low = np.minimum(np.maximum(sell, 0.0), high)
         common = np.hstack([high + (low - high) * _FRACTIONS, sell])
-        if self.community_price is None:
+        if self.is_clearing:
+            paid = credited = common
+        elif self.community_price is None:
             # The dynamic price is at its highest once the members' demand meets their feed-in.
             paid = np.repeat(high, common.shape[1], axis=1)
             # At a negative selling price, generation is curtailed until that is the case.
@@ -247,6 +274,7 @@ class SiteTerms:
         importing = np.maximum(common, paid) + fee + self.import_price[:, np.newaxis] + tie_break
         exporting = np.minimum(common, earned) - self.export_price[:, np.newaxis] + tie_break
         importing, exporting = self._without_supplier_on_shared(importing, exporting)
+        importing, exporting = self._with_vat(importing, exporting)
         highest = np.maximum(importing[:, :1], exporting[:, :1])
         scarcity = np.maximum(scale * _SCARCITY_PRICES, highest)
 
@@ -256,6 +284,15 @@ class SiteTerms:
             )
 
         return with_limit_steps(importing), with_limit_steps(exporting)
+
+    def _with_vat(self, importing: Floats, exporting: Floats) -> tuple[Floats, Floats]:
+        """Add the tax to all prices but the charges of the contract, which are in no bill."""
+        charged = importing - np.reshape(self.import_price - self.unshared_import, (-1, 1))
+        credited = exporting + np.reshape(self.export_price - self.unshared_export, (-1, 1))
+        return (
+            importing + np.reshape(self.vat, (-1, 1)) * charged,
+            exporting + np.reshape(self.credit_vat, (-1, 1)) * credited,
+        )
 
     def _without_supplier_on_shared(
         self, importing: Floats, exporting: Floats

@@ -25,12 +25,17 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId, Floats
 from veilgrid.grid.site import Site
 
+CONTROL_RATES: Final = (
+    *("received_price", "supplied_price", "sharing_fee"),
+    *("vat_percent", "credit_vat_percent"),
+)
+"""The fields of :class:`Contract` that only live control uses. No scenario file has them."""
 CONTRACT_PRICES: Final = (
     *("buy", "sell", "import_fee", "export_fee"),
     *("supplier_buy", "supplier_sell"),
-    *("received_price", "supplied_price", "sharing_fee"),
+    *CONTROL_RATES,
 )
-"""The fields of :class:`Contract` that are series of prices."""
+"""The fields of :class:`Contract` that are series of prices or tax rates."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -48,6 +53,8 @@ class Contract:
         is shared, so it counts them on all energy.
     received_price, supplied_price, sharing_fee : (interval,), currency/MWh, or None
         The site's own prices of shared energy and its fee on it; NaN where the community's apply.
+    vat_percent, credit_vat_percent : (interval,), or None
+        The same for the tax on the charges and on the credits of its bill.
     peak_price : currency/MW, >= 0
         The demand charge on the highest import within the horizon.
     peak_reached_mw : >= 0
@@ -73,6 +80,8 @@ class Contract:
     received_price: Floats | None = field(default=None, repr=False)
     supplied_price: Floats | None = field(default=None, repr=False)
     sharing_fee: Floats | None = field(default=None, repr=False)
+    vat_percent: Floats | None = field(default=None, repr=False)
+    credit_vat_percent: Floats | None = field(default=None, repr=False)
     peak_price: float = 0.0
     peak_reached_mw: float = 0.0
     import_max_mw: float = math.inf
@@ -112,7 +121,7 @@ class Charges:
     import_price, export_price : (interval,), currency/MWh imported or exported
     unshared_import, unshared_export : (interval,), currency/MWh
         The parts of these that the bill charges only on energy that is not shared.
-    received_price, supplied_price, sharing_fee
+    received_price, supplied_price, sharing_fee, vat_percent, credit_vat_percent
     peak_price, peak_reached_mw, import_max_mw, export_max_mw
         As in :class:`Contract`.
     """
@@ -124,6 +133,8 @@ class Charges:
     received_price: Floats | None = None
     supplied_price: Floats | None = None
     sharing_fee: Floats | None = None
+    vat_percent: Floats | None = None
+    credit_vat_percent: Floats | None = None
     peak_price: float = 0.0
     peak_reached_mw: float = 0.0
     import_max_mw: float | Floats = math.inf
@@ -163,6 +174,8 @@ def _charges(contract: Contract, buy: Floats, sell: Floats) -> Charges:
         received_price=contract.received_price,
         supplied_price=contract.supplied_price,
         sharing_fee=contract.sharing_fee,
+        vat_percent=contract.vat_percent,
+        credit_vat_percent=contract.credit_vat_percent,
         peak_price=contract.peak_price,
         peak_reached_mw=contract.peak_reached_mw,
         import_max_mw=contract.import_cap_mw,

@@ -10,7 +10,7 @@ from typing import Any, Literal
 import msgspec
 
 from veilgrid.billing.statements import CREDIT_ITEMS, Statement, line_vat_percent, vat_by_rate
-from veilgrid.billing.terms import BillingTerms, Member
+from veilgrid.billing.terms import METERED_RULES, BillingTerms, Member
 from veilgrid.invoicing.contacts import Contact
 
 Kind = Literal["invoice", "credit_note", "invoice_and_credit_note", "correction"]
@@ -158,7 +158,8 @@ def has_mean_prices(terms: BillingTerms, member: Member) -> bool:
     if terms.price_rule or not terms.shared_only:
         series += [terms.buy, terms.sell]
     own = {(a.price, a.credit_price, a.network_fee, a.buy, a.sell) for a in member.assignments}
-    return terms.price_rule == "dynamic" or len(own) > 1 or any(len(set(s)) > 1 for s in series)
+    is_metered = terms.price_rule in METERED_RULES
+    return is_metered or len(own) > 1 or any(len(set(s)) > 1 for s in series)
 
 
 def sections(statement: Statement, terms: BillingTerms) -> tuple[Section, Section]:

@@ -9,14 +9,15 @@ from typing import Final
 
 import msgspec
 
+from veilgrid.community.daily.billing_rules import sharing_rules
 from veilgrid.community.daily.messages import DailyInputs, OperatorInputs
 from veilgrid.community.daily.store import load_record
-from veilgrid.community.directory import Directory, is_run_by_operator
+from veilgrid.community.directory import Directory, is_run_by_operator, member_buses
 from veilgrid.community.envelopes import envelope_query, exchange_limits_at
 from veilgrid.community.flexibility.requests import HeldRequest, settings_at, timeline_at
 from veilgrid.community.state import DAILY_INPUTS
 from veilgrid.community.sums.messages import Slot
-from veilgrid.control.clearing import OFFER_LENGTH
+from veilgrid.control.clearing import OFFER_LENGTH, Band
 from veilgrid.control.flexibility.terms import request_at, signal_limits
 from veilgrid.control.policy import CAPACITY_HOURS_MAX, DAY_AHEAD_ROWS
 from veilgrid.control.reliability import SAMPLE_PERIOD_S, replaced_count_max
@@ -210,6 +211,7 @@ class Schedule:
             noise_step=rules.noise_step(1.0 - elapsed),
             import_max=import_max,
             export_max=export_max,
+            band=self._band_mw(inputs, time_s),
         )
         return LiveTerms(
             query=query,
@@ -219,6 +221,15 @@ class Schedule:
             day=inputs.run_id[:10],
             held=held,
         )
+
+    def _band_mw(self, inputs: OperatorInputs, time_s: float) -> Band:
+        """Return the band that the bill's price has in the interval of a time."""
+        deployment, horizon = self._directory.settings.deployment, inputs.horizon
+        sites = self._directory.planned_sites(inputs.run_id)
+        count = sum(len(member_buses(deployment, node, buses)) for node, buses in sites.items())
+        t = int((time_s - horizon.local_time(0).timestamp()) // (3600 * horizon.hours))
+        band = sharing_rules(deployment).band_kw(count, inputs.buy[t] / 1e3, inputs.sell[t] / 1e3)
+        return Band(band.highest / 1e3, band.lowest / 1e3)
 
     def audit_terms(self, slot: Slot, now_s: float) -> AuditTerms | None:
         """Return the terms of a day's comparison, or None unless the day has ended recently."""
