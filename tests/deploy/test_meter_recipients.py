@@ -1,7 +1,7 @@
 """The operator gives a meter's readings from its files only to the member whose meter it is."""
 
 import shutil
-from datetime import date
+from datetime import date, timedelta
 
 import numpy as np
 import pandas as pd
@@ -13,7 +13,7 @@ from tests.deploy.test_service_billing_faults import new_identity
 from tests.support.billing_service import BillingService
 from veilgrid.admin.members.host import Host
 from veilgrid.admin.operator.supply import plan_supply
-from veilgrid.community.log.records import Charter, Join, Propose
+from veilgrid.community.log.records import Amend, Charter, Join, Propose
 from veilgrid.errors import InputError
 from veilgrid.feeds.meter_files import MeterFiles
 
@@ -106,3 +106,16 @@ def test_a_key_that_is_no_point_of_the_curve_is_not_proposed_and_stops_no_bill(s
     assert street.log.execute("operator", Propose(join)) is None
     assert "home-4" in {statement.member for statement in bill(street).statements}
     assert received_meters(street, "ben") == ["AT002"]
+
+
+def test_the_correction_of_a_bill_repairs_a_mistyped_metering_point(street):
+    street.change()  # The newest rules.
+    street.admit_as("ben-site", metering_point="AT020")
+    street.write_readings("ben", DAY, np.zeros(24))
+    assert {s.member: s.totals.drawn for s in bill(street).statements}["home-2"] == 0
+    street.bill_monthly_after(DAY + timedelta(1))
+    assert street.log.execute("operator", Propose(Amend("ben-site", "Ben", "AT002", 0.0))) is None
+    street.run_slot(DAY, 1)
+    (statement,) = street.bills(DAY, "ben")[-1].statements
+    assert (statement.member, bool(statement.corrects)) == ("home-2", True)
+    assert statement.totals.drawn == round(1e6 * KWH["AT002"].sum())

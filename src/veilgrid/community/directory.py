@@ -134,7 +134,8 @@ class Directory:
         buses = member_buses(deployment, node, entry.buses if entry else ())
         member = self._state.members.get(node) if self._state else None
         limit_kw = deployment.member_power_max_kw
-        power_kw = min(member.join.power_kw or limit_kw, limit_kw) if member else limit_kw
+        stated_kw = member.power_since_kw(self._state.today) if self._state and member else 0.0
+        power_kw = min(stated_kw or limit_kw, limit_kw)
         return max(len(buses), 1) * power_kw / 1e3
 
     def verify_key(self, node: str) -> bytes:

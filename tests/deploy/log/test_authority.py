@@ -26,9 +26,11 @@ from veilgrid.community.directory import Directory
 from veilgrid.community.log import application
 from veilgrid.community.log.records import (
     TOPIC_RULES,
+    Amend,
     Approve,
     ChangeCharter,
     Close,
+    ConvertCharter,
     Entry,
     Leave,
     Move,
@@ -94,6 +96,8 @@ class Trial:
         votes |= {(n, "clock"): time_s for n, time_s in state.clocks.items()}
         return {
             "charter": {("",): (state.charters, state.founders, state.founded_day)},
+            "values of earlier charters": {("", k): v for k, v in state.conversions.items()},
+            "details of members": {(n,): m.amendments for n, m in members if m.amendments},
             "addresses that processes dial": {("",): state.moves}
             | {key: (peer.host, peer.port) for key, peer in peers.items() if peer.port},
             "admissions": {(n,): (m.join, m.first_day, m.approvers) for n, m in members},
@@ -150,6 +154,7 @@ class Trial:
             assert log.state.charters[-1].charter == change.charter
         elif choice == 2:
             log.execute("party-2", Propose(charter_change(state, network_fee="pending")))
+            log.execute("party-2", Propose(ConvertCharter(0, b"chosen")))
             log.execute("party-2", Close(self._any_topic()))
         elif choice == 3:
             log.execute("anna", Submit(self._any_topic(), b"honest"))
@@ -179,7 +184,7 @@ class Trial:
         choose, state = self.random.choice, self.log.state
         member = choose(list(state.members.values())).join
         newcomer = join(f"new-{self.random.randrange(20)}", choose(BUSES))
-        match self.random.randrange(8):
+        match self.random.randrange(10):
             case 0 | 1:
                 return newcomer
             case 2:
@@ -193,6 +198,10 @@ class Trial:
             case 6:
                 stranger = entry("stranger", "party", host="chosen.invalid", port=8124)
                 return charter_change(state, adding=[stranger])
+            case 7:
+                return Amend(member.node, "", choose(["", "AT1"]), choose([0.0, 11.0, 22.0]))
+            case 8:
+                return ConvertCharter(self.random.randrange(3), b"chosen")
         return charter_change(state, min_group_size=choose([4, 5]))
 
 
@@ -210,7 +219,7 @@ def test_the_facts_cover_the_whole_state() -> None:
     """A new part of the state needs a row in the table, and a line in `Trial.facts`."""
     assert set(LogState.__struct_fields__) == {
         *("founders", "position", "time_s", "clocks", "founded_day", "planned_day"),
-        *("charters", "moves", "members", "proposals", "topics", "decisions"),
+        *("charters", "moves", "members", "proposals", "topics", "decisions", "conversions"),
     }
 
 

@@ -29,7 +29,7 @@ class MeterFolder:
         if (request := (files.version, horizon, buses)) != self._request:
             self._request, self._net_kw = request, {}
             log, day = self._directory.log_state, str(horizon.local_time(0).date())
-            joins = [member.join for member in log.members_on(day)] if log else []
+            joins = [member.details_on(day) for member in log.members_on(day)] if log else []
             points = {join.buses: join.metering_point for join in joins}
             by_name = {points.get((bus,)) or bus: bus for bus in buses}
             for name, meter in files.read(horizon, by_name, Diagnostics(), by_name).items():

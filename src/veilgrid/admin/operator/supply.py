@@ -227,7 +227,7 @@ def _assign(
     unvouched = [c for c in readings if job.account_of(c).node in strangers]
     _warn_of_unused(
         [terms.members[c.member].name for c in unvouched],
-        "the operator has not approved their admission",
+        "the operator has not approved their admission or their metering point",
         "remove such a member, and invite it under a new name if it is genuine",
         diagnostics,
     )

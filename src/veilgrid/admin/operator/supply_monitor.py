@@ -25,7 +25,7 @@ class SupplyMonitor:
         self._status = context.status
         self._community_log = context.log
         self._files = MeterFiles(settings, settings.deployment.zone)
-        self._planned: dict[str, tuple[int, Supply | InputError]] = {}
+        self._planned: dict[str, tuple[object, Supply | InputError]] = {}
         self._logged_version = 0
 
     def refresh(self, periods: Sequence[Period]) -> bool:
@@ -68,16 +68,20 @@ class SupplyMonitor:
             return None
         if errors := files.errors():
             raise InputError(errors)
-        if label not in self._planned or self._planned[label][0] != files.version:
+        basis = files.version, job.accounts  # A correction may have other metering points.
+        if label not in self._planned or self._planned[label][0] != basis:
             billed = self._state.load(SUPPLIED_READINGS, dict[str, SuppliedMeter], label)
-            nodes = {account.node for account in job.accounts.values()}
             log = self._community_log.state
-            strangers = [node for node in nodes if not is_vouched_for(log, node)]
+            strangers = [
+                account.node
+                for account in job.accounts.values()
+                if not is_vouched_for(log, account.node, account.metering_point)
+            ]
             try:
                 supply = plan_supply(job, files, billed or {}, strangers)
-                self._planned[label] = files.version, supply
+                self._planned[label] = basis, supply
             except InputError as error:
-                self._planned[label] = files.version, error
+                self._planned[label] = basis, error
         if isinstance(result := self._planned[label][1], InputError):
             raise InputError(result.findings)
         return result

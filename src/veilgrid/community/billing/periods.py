@@ -15,7 +15,7 @@ from zoneinfo import ZoneInfo
 import numpy as np
 from msgspec.structs import replace
 
-from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, Member, name_key
+from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, Member
 from veilgrid.community.billing.bill_messages import SLOT_COUNT, Account, BillJob
 from veilgrid.community.billing.contracts import (
     MEMBERS_FILE,
@@ -23,6 +23,7 @@ from veilgrid.community.billing.contracts import (
     load_contracts,
     with_contracts,
 )
+from veilgrid.community.billing.member_details import with_member_details
 from veilgrid.community.daily.billing_rules import billing_rules
 from veilgrid.community.daily.calendar import horizon_on, source_intervals
 from veilgrid.community.daily.prices import PRICES, Series, day_terms, prices_of
@@ -144,7 +145,7 @@ def make_bill_job(
     """Return the terms of a period's next slot; ``previous`` are those of the slot before.
 
     Days before the founding of the log come from the stored daily inputs. A correction keeps the
-    terms, except for prices that have become final and for replaced parties.
+    terms, except for prices that have become final, amended members and replaced parties.
 
     Raises
     ------
@@ -152,6 +153,7 @@ def make_bill_job(
         Prices are missing for more than a week, there is no member, or a table is invalid.
     """
     job = _with_final_prices(log, previous) if previous else _first_job(log, directory, period)
+    job = with_member_details(log, job)
     charter = log.charter_on(log.today)
     keys = {NodeId(party.node): bytes.fromhex(party.verify_key) for party in charter.parties}
     parties = list(keys)
@@ -213,21 +215,9 @@ def _first_job(log: LogState, directory: Directory, period: Period) -> BillJob:
     )
     is_partial = charter.deployment.partial_meter_files
     job = BillJob(terms=terms, accounts=accounts, allows_partial_files=is_partial)
-    job = _with_admissions(log, with_contracts(charter, job, diagnostics))
+    job = with_contracts(charter, job, diagnostics)
     late = tuple(str(d) for d, own in days.items() if own.problem and str(d) >= log.founded_day)
     return replace(job, estimated_days=late, warnings=tuple(diagnostics.warnings))
-
-
-def _with_admissions(log: LogState, job: BillJob) -> BillJob:
-    """Add each member's power, and its metering point unless a contract names that meter."""
-    named, accounts = {name_key(job.meter_name(c)) for c in job.terms.connections()}, {}
-    for name, account in job.accounts.items():
-        if member := log.members.get(account.node):
-            join = member.join
-            is_usable = len(join.buses) == 1 and name_key(join.metering_point) not in named
-            point = join.metering_point if is_usable else ""
-            accounts[name] = replace(account, metering_point=point, power_kw=join.power_kw or None)
-    return replace(job, accounts=job.accounts | accounts)
 
 
 def _by_name(accounts: Sequence[Account]) -> dict[str, Account]:

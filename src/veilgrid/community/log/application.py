@@ -7,7 +7,7 @@ import msgspec
 from msgspec.structs import replace
 
 from veilgrid.community.log.approvals import count_approvals
-from veilgrid.community.log.changes import enact, end_membership, is_day
+from veilgrid.community.log.changes import enact, end_membership, is_day, needs_newer_rules
 from veilgrid.community.log.records import (
     RULES_VERSION,
     TOPIC_RULES,
@@ -15,6 +15,7 @@ from veilgrid.community.log.records import (
     Change,
     ChangeCharter,
     Close,
+    ConvertCharter,
     Entry,
     Found,
     Leave,
@@ -68,6 +69,8 @@ def apply(state: LogState, sender: str, entry: Entry) -> tuple[LogState, Rejecti
     """
     if state.rules_version > RULES_VERSION:
         raise UnknownRulesError(state.rules_version)
+    if isinstance(entry.operation, Propose) and needs_newer_rules(state, entry.operation.change):
+        return state, Rejection.NEWER_RULES
     if (process := state.processes().get(sender)) is None:
         return state, Rejection.NOT_ALLOWED
     if process.role == "party" and 0 <= entry.time_s < _TIME_MAX_S:
@@ -135,7 +138,7 @@ def _propose(state: LogState, sender: str, role: str, change: Change) -> LogStat
         if isinstance(change, Found):  # A corrected founding record replaces the sender's last one.
             proposals = {name: item for name, item in proposals.items() if name not in own}
         changes = (change, *(state.proposals[name].change for name in own))
-        charters = [item for item in changes if isinstance(item, ChangeCharter)]
+        charters = [item for item in changes if isinstance(item, ChangeCharter | ConvertCharter)]
         if (
             len(changes) > _PROPOSALS_MAX
             or len(charters) > _CHARTER_PROPOSALS_MAX
@@ -209,7 +212,7 @@ def _check_topic(state: LogState, sender: str, topic: Topic) -> Rejection | None
     if not add_days(today, -rules.days_back) <= topic.day <= add_days(latest, rules.days_ahead):
         return Rejection.OUT_OF_RANGE
     if topic.kind == "run":
-        if topic.slot not in ("", *state.charter_on(topic.day).deployment.replans):
+        if topic.slot not in ("", *state.charter_on(topic.day).log_settings.replans):
             return Rejection.OUT_OF_RANGE
         if member and not member.includes(topic.day):
             return Rejection.NOT_ALLOWED

@@ -3,6 +3,7 @@
 from typing import NamedTuple
 
 from veilgrid.community.log.records import (
+    Amend,
     Change,
     Charter,
     Join,
@@ -51,7 +52,7 @@ def count_approvals(state: LogState, change: Change, approvers: tuple[str, ...])
     """Return how far the approvals of some processes take a change."""
     parties = state.parties()
     by_parties = Tally(sum(node in parties for node in approvers), quorum(len(parties)))
-    if not isinstance(change, Join | ReplaceKey | Remove):
+    if not isinstance(change, Join | ReplaceKey | Remove | Amend):
         return by_parties
     charter = state.charter_on(state.today)
     needed = join_approvals(state)
@@ -59,7 +60,7 @@ def count_approvals(state: LogState, change: Change, approvers: tuple[str, ...])
         return by_parties
     needs_operator = state.rules_version > 1 and needed == 1 and not isinstance(change, ReplaceKey)
     # A new key can fetch a member's statements, and a member that is re-admitted is billed.
-    if change.node in state.members and not isinstance(change, Remove):
+    if change.node in state.members and isinstance(change, Join | ReplaceKey):
         organisation_count = len(set(charter.organisations.values()))
         needed = max(needed, min(corrupt_max(len(parties)) + 1, organisation_count))
     given = _count_organisations(charter, approvers, needed)
@@ -68,26 +69,36 @@ def count_approvals(state: LogState, change: Change, approvers: tuple[str, ...])
     return Tally(given, needed)
 
 
-def is_vouched_for(state: LogState, node: str) -> bool:
+def is_vouched_for(state: LogState, node: str, metering_point: str = "") -> bool:
     """Return whether the operator may give a member the readings of the meter that it has named.
 
     That holds for a founder, and for a member that the operator itself has approved. Only the
     operator can tell whose a hosted member's bus is. At any other bus, the approval of its
-    organisation is enough, and so are approvals among which one must be honest.
+    organisation is enough, and so are approvals among which one must be honest. A metering point
+    that the admission has not named needs the same of an amendment that does.
     """
-    member = state.members.get(node)
-    if member is None or not member.first_day:
+    if (member := state.members.get(node)) is None:
         return True
-    # A member begins on the first day that has not been planned, one or two after its admission.
-    charters = [state.charter_on(add_days(member.first_day, -count)) for count in (1, 2)]
-    if any(charter.operator.node in member.approvers for charter in charters):
+    if member.first_day and not _can_vouch(state, member.join, member.first_day, member.approvers):
+        return False
+    return metering_point in ("", member.join.metering_point) or any(
+        _can_vouch(state, member.join, item.first_day, item.approvers)
+        for item in member.amendments
+        if item.change.metering_point == metering_point
+    )
+
+
+def _can_vouch(state: LogState, join: Join, first_day: str, approvers: tuple[str, ...]) -> bool:
+    # A change begins on the first day that has not been planned, one or two after its approval.
+    charters = [state.charter_on(add_days(first_day, -count)) for count in (1, 2)]
+    if any(charter.operator.node in approvers for charter in charters):
         return True
     charter = charters[0]
-    if not set(member.join.buses).isdisjoint(charter.log_settings.hosted_members):
+    if not set(join.buses).isdisjoint(charter.log_settings.hosted_members):
         return False
-    if not operator_organisation(charter).isdisjoint(member.approvers):
+    if not operator_organisation(charter).isdisjoint(approvers):
         return True
-    organisations = {charter.organisations.get(approver) for approver in member.approvers} - {None}
+    organisations = {charter.organisations.get(approver) for approver in approvers} - {None}
     return len(organisations) > corrupt_max(len(charter.parties))
 
 

@@ -17,9 +17,11 @@ from veilgrid.community.log.log_settings import (
     is_valid_day,
 )
 from veilgrid.community.log.records import (
+    Amend,
     Change,
     ChangeCharter,
     Charter,
+    ConvertCharter,
     Found,
     Join,
     Move,
@@ -32,7 +34,7 @@ from veilgrid.community.log.records import (
     meter_key,
     quorum,
 )
-from veilgrid.community.log.view import Enacted, LogState, Membership, add_days
+from veilgrid.community.log.view import Amendment, Enacted, LogState, Membership, add_days
 
 _OWN_NODE: Final = re.compile(r"operator|(party|site)-[0-9]+")
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
@@ -41,6 +43,8 @@ _TEXT_MAX: Final = 200
 _START_DAYS_MAX: Final = 400
 _ADMISSIONS_PER_BUS_MAX: Final = 3
 """The limit on joins from one day on. The log forgets no member, so it must not take any number."""
+_AMENDMENTS_MAX: Final = 3
+"""The same for the amendments of one member."""
 _BUSES_MAX: Final = 5000
 _LINES_MAX, _COMMAS_MAX = 200_000, 2_000_000
 """They bound a charter's files, so that every host can show all differences of a change."""
@@ -55,10 +59,31 @@ def enact(state: LogState, change: Change, approvers: tuple[str, ...]) -> LogSta
         return Rejection.FOUNDED if state.is_founded else _found(state, change, approvers)
     if not state.is_founded:
         return Rejection.NOT_FOUNDED
+    if needs_newer_rules(state, change):
+        return Rejection.NEWER_RULES
+    if isinstance(change, Amend):
+        return _amend(state, change, approvers)
+    if isinstance(change, ConvertCharter):
+        return _convert(state, change)
     result = _enact_version_1(state, change, approvers)
     if isinstance(result, Rejection) or state.rules_version == 1:
         return result
     return _check_version_2(state, change) or result
+
+
+def needs_newer_rules(state: LogState, change: Change) -> bool:
+    """Return whether a change has a type or a field that the log's present version lacks.
+
+    The founding follows no earlier charter, so it may have values.
+    """
+    match change:
+        case Found(charter) if not state.is_founded:
+            return False
+        case Found(charter) | ChangeCharter(charter):
+            return bool(charter.values) and state.rules_version < 3
+        case Amend() | ConvertCharter():
+            return state.rules_version < 3
+    return False
 
 
 def _check_version_2(state: LogState, change: Change) -> Rejection | None:
@@ -174,7 +199,8 @@ def _change_charter(
     old, new = latest.charter.log_settings, charter.log_settings
     if (old.scheme, old.zone) != (new.scheme, new.zone):
         return Rejection.FIXED_SETTING
-    is_rotation = is_key_rotation(latest.charter, charter)
+    keeps_values = charter.values in (b"", state.encoded_values(len(state.charters) - 1))
+    is_rotation = keeps_values and is_key_rotation(latest.charter, charter)
     notice_days = 0 if is_rotation else state.charter_on(state.today).log_settings.notice_days
     # A corrupt party can hold the log's time back while another is down, but not t + 1 clocks.
     clocks = sorted((state.clocks.get(party, 0) for party in state.parties()), reverse=True)
@@ -230,14 +256,31 @@ def _check_newcomer(state: LogState, join: Join) -> Rejection | None:
         NODE.fullmatch(join.node)
         and not is_run_by_operator(join.node)
         and HEX_KEY.fullmatch(join.verify_key)
-        and max(len(join.name), len(join.metering_point)) <= _TEXT_MAX
-        and math.isfinite(join.power_kw)
-        and 0 <= join.power_kw <= POWER_MAX_KW
+        and _has_valid_details(join)
         and 0 < len(join.buses) == len(set(join.buses))
     ):
         return Rejection.MALFORMED
     names, keys = _names_and_keys(state)
     return Rejection.NAME_TAKEN if join.node in names or join.verify_key in keys else None
+
+
+def _has_valid_details(join: Join) -> bool:
+    return (
+        max(len(join.name), len(join.metering_point)) <= _TEXT_MAX
+        and math.isfinite(join.power_kw)
+        and 0 <= join.power_kw <= POWER_MAX_KW
+    )
+
+
+def _staying(state: LogState, node: str, day: str) -> list[Join]:
+    """Return the latest details of the other members that have not left before a day."""
+    others = (member for name, member in state.members.items() if name != node)
+    return [member.details() for member in others if not member.end_day or member.end_day > day]
+
+
+def _is_meter_taken(metering_point: str, others: list[Join]) -> bool:
+    meter = meter_key(metering_point)
+    return bool(meter) and any(meter == meter_key(other.metering_point) for other in others)
 
 
 def _join(
@@ -248,10 +291,8 @@ def _join(
         former = None
         if rejection := _check_newcomer(state, join):
             return rejection
-    others = [member for member in state.members.values() if member is not former]
-    staying = [m.join for m in others if not m.end_day or m.end_day > first_day]
-    meter = meter_key(join.metering_point)
-    if meter and any(meter == meter_key(other.metering_point) for other in staying):
+    staying = _staying(state, join.node, first_day)
+    if _is_meter_taken((former.details() if former else join).metering_point, staying):
         return Rejection.METER_TAKEN
     taken = {bus for member in staying for bus in member.buses}
     # A bus that an approved charter adds can be joined from the start of that charter.
@@ -273,6 +314,33 @@ def _join(
             return new
         joined = new
     return _checked(joined, first_day) if first_day else joined
+
+
+def _amend(state: LogState, change: Amend, approvers: tuple[str, ...]) -> LogState | Rejection:
+    member, first_day = state.members.get(change.node), state.next_open_day
+    if member is None or member.end_day:
+        return Rejection.UNKNOWN_NODE
+    amendment = Amendment(change, first_day, approvers)
+    amended = replace(member, amendments=(*member.amendments, amendment))
+    if not _has_valid_details(details := amended.details()):
+        return Rejection.MALFORMED
+    if not has_plain_texts(details):
+        return Rejection.INVALID_TEXT
+    if details == member.details():
+        return Rejection.UNCHANGED
+    if _is_meter_taken(change.metering_point, _staying(state, change.node, first_day)):
+        return Rejection.METER_TAKEN
+    if sum(item.first_day == first_day for item in member.amendments) >= _AMENDMENTS_MAX:
+        return Rejection.TOO_MANY
+    return replace(state, members=state.members | {change.node: amended})
+
+
+def _convert(state: LogState, change: ConvertCharter) -> LogState | Rejection:
+    if not 0 <= change.index < len(state.charters):
+        return Rejection.MALFORMED
+    if state.encoded_values(change.index):
+        return Rejection.UNCHANGED
+    return replace(state, conversions=state.conversions | {change.index: change.values})
 
 
 def _replace_key(state: LogState, change: ReplaceKey) -> LogState | Rejection:

@@ -84,6 +84,8 @@ class LogApplication:
             name = type(error).__name__
             _log.error("an operation of %s has raised %s, and is rejected", context.client, name)
             rejection = Rejection.MALFORMED
+        if rejection is Rejection.NEWER_RULES:  # The releases of these rules cannot decode it.
+            return state, b""
         prefix = digest(entry.operation)[:_RECEIPT_DIGEST_LENGTH]
         return state, prefix + (rejection.name.encode() if rejection else b"")
 

@@ -160,12 +160,14 @@ def is_extension(old: LogState, new: LogState) -> bool:
         and old.time_s <= new.time_s
         and old.charters == new.charters[: len(old.charters)]
         and old.moves == new.moves[: len(old.moves)]
+        and old.conversions.items() <= new.conversions.items()
         and all(
             (later := new.members.get(node)) is not None
             and (later.join, later.first_day) == (member.join, member.first_day)
             and member.end_day in ("", later.end_day, *(start for start, _ in later.gaps))
             and member.gaps == later.gaps[: len(member.gaps)]
             and member.new_keys == later.new_keys[: len(member.new_keys)]
+            and member.amendments == later.amendments[: len(member.amendments)]
             for node, member in old.members.items()
         )
         and all(

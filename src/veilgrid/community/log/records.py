@@ -8,19 +8,21 @@ import hashlib
 import re
 from enum import StrEnum
 from functools import lru_cache
-from typing import Any, Final, Literal, NamedTuple
+from typing import Annotated, Any, Final, Literal, NamedTuple
 
 import msgspec
 
 from veilgrid.community.deployment_file import DeploymentFile, ProcessEntry
 from veilgrid.community.log.log_settings import LogSettings
 
-RULES_VERSION: Final = 2
+RULES_VERSION: Final = 3
 """The newest version of the log's rules. This release executes all versions up to it [log 2]."""
 VERSION_KEY: Final = "rules_version"
 OPERATION_BYTES_MAX: Final = 1_000_000
 LOCAL_KEYS: Final = ("run", "scenario", "register", "register_sha256")
 """The keys of ``deployment.toml`` that describe the files of one host, and are no rules."""
+_Encoded = Annotated[bytes, msgspec.Meta(min_length=1)]
+"""An empty field must be left out, because the releases that lack it reject it in any form."""
 
 
 class _Value(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -43,11 +45,15 @@ class Charter(_Value, frozen=True):
         All buses that have a site. Those without a member belong to the operator's site process.
     files
         Public files by their path in a deployment folder, such as ``members.csv``.
+    values
+        What the files and the amounts in the settings mean, as encoded `CharterValues`. The log's
+        rules do not look into them. Before version 3, a charter has none.
     """
 
     settings: bytes
     buses: tuple[str, ...]
     files: dict[str, bytes] = {}
+    values: _Encoded = b""
 
     @classmethod
     def of(
@@ -57,10 +63,10 @@ class Charter(_Value, frozen=True):
         files: dict[str, bytes],
         rules_version: int = RULES_VERSION,
     ) -> "Charter":
-        """Return the charter with these settings; the members' processes are left out.
+        """Return the charter with these settings, without values or the members' processes.
 
-        So are the keys that `LogSettings` lacks while they have their default, so that a release
-        which adds one still writes the same charter.
+        The keys that `LogSettings` lacks are left out while they have their default, so that a
+        release which adds one still writes the same charter.
         """
         kept = [p for p in deployment.process if p.role != "site" or is_run_by_operator(p.node)]
         values = msgspec.to_builtins(msgspec.structs.replace(deployment, process=tuple(kept)))
@@ -178,7 +184,23 @@ class Remove(_Value, frozen=True, tag=True):
     node: str
 
 
-Change = Found | ChangeCharter | Move | Join | ReplaceKey | Remove
+class Amend(_Value, frozen=True, tag=True):
+    """The correction of what a member's `Join` has stated, with all three values."""
+
+    node: str
+    name: str
+    metering_point: str
+    power_kw: float
+
+
+class ConvertCharter(_Value, frozen=True, tag=True):
+    """The values of an approved charter that has none. ``index`` counts from the first charter."""
+
+    index: int
+    values: _Encoded
+
+
+Change = Found | ChangeCharter | Move | Join | ReplaceKey | Remove | Amend | ConvertCharter
 
 
 class Propose(_Value, frozen=True, tag=True):
@@ -318,6 +340,8 @@ class Rejection(StrEnum):
     REPEATED = "the sender has submitted something else to this topic"
     INVALID_TEXT = "a metering point must be printable ASCII, and a name has no control character"
     OLDER_RULES = "the version of the log's rules cannot be lowered"
+    NEWER_RULES = "it needs newer rules, which apply once a quorum of parties has been upgraded"
+    UNCHANGED = "the log has these values already"
 
 
 def digest(value: msgspec.Struct) -> bytes:

@@ -8,10 +8,11 @@ from datetime import date, datetime, timedelta
 from zoneinfo import ZoneInfo
 
 import msgspec
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from veilgrid.community.deployment_file import DeploymentFile, ProcessEntry
 from veilgrid.community.log.records import (
+    Amend,
     Change,
     Charter,
     Join,
@@ -34,12 +35,21 @@ class Enacted(_Part, frozen=True):
     approvers: tuple[str, ...]
 
 
+class Amendment(_Part, frozen=True):
+    """An approved correction of a member's details, which plans use from ``first_day``."""
+
+    change: Amend
+    first_day: str
+    approvers: tuple[str, ...]
+
+
 class Membership(_Part, frozen=True):
     """A member from ``first_day`` until the day before ``end_day``.
 
     ``first_day`` is empty for a founder, and ``end_day`` until the member leaves. ``new_keys`` are
     the keys that have replaced that of ``join``, each with its position. ``gaps`` are the
-    end and the next first day for each time that it has left and returned.
+    end and the next first day for each time that it has left and returned. ``join`` stays as it
+    was admitted; `details` has its ``amendments``.
     """
 
     join: Join
@@ -48,6 +58,28 @@ class Membership(_Part, frozen=True):
     end_day: str = ""
     new_keys: tuple[tuple[int, str], ...] = ()
     gaps: tuple[tuple[str, str], ...] = ()
+    amendments: tuple[Amendment, ...] = ()
+
+    def details(self) -> Join:
+        """Return the admission with the latest name, metering point and power."""
+        return self._versions()[-1]
+
+    def details_on(self, day: str) -> Join:
+        """Return the details in force on a day. They are final before the next open day."""
+        return self.details_since(day)[0]
+
+    def details_since(self, day: str) -> list[Join]:
+        """Return the details in force on a day, and all later ones."""
+        return self._versions()[sum(item.first_day <= day for item in self.amendments) :]
+
+    def power_since_kw(self, day: str) -> float:
+        """Return the highest power that has been stated since a day; 0 if it was ever unstated."""
+        powers_kw = [details.power_kw for details in self.details_since(day)]
+        return max(powers_kw) if all(powers_kw) else 0.0
+
+    def _versions(self) -> list[Join]:
+        amended = (replace(self.join, **asdict(item.change)) for item in self.amendments)
+        return [self.join, *amended]
 
     def includes(self, day: str) -> bool:
         """Return whether it is a member on a day."""
@@ -117,6 +149,8 @@ class LogState(_Part, frozen=True):
         The last day for which a planning run or its limit has been closed.
     proposals
         The pending changes by their digest.
+    conversions
+        The values of the charters that were approved without any, by their index.
     """
 
     founders: tuple[tuple[str, str, str], ...]
@@ -131,6 +165,7 @@ class LogState(_Part, frozen=True):
     proposals: dict[bytes, Proposal] = {}
     topics: dict[str, TopicState] = {}
     decisions: dict[str, Decision] = {}
+    conversions: dict[int, bytes] = {}
 
     @property
     def is_founded(self) -> bool:
@@ -164,6 +199,14 @@ class LogState(_Part, frozen=True):
     def charter_on(self, day: str) -> Charter:
         """Return the charter in force on a day. It is final before `next_open_day`."""
         return next(item.charter for item in reversed(self.charters) if item.start_day <= day)
+
+    def charter_index(self, day: str) -> int:
+        """Return the index of the charter in force on a day."""
+        return max(index for index, item in enumerate(self.charters) if item.start_day <= day)
+
+    def encoded_values(self, index: int) -> bytes:
+        """Return the values of the charter with an index; empty until it has been converted."""
+        return self.charters[index].charter.values or self.conversions.get(index, b"")
 
     def upcoming_charters(self, day: str) -> list[Enacted]:
         """Return the approved charters that start after a day."""

@@ -1,0 +1,169 @@
+"""A member's details are corrected with the authority of a join, and reach nobody else's meter."""
+
+import random
+
+import msgspec
+import pytest
+
+from tests.support.community_log import LocalLog
+from tests.support.log_world import DAY_S, START_S, TODAY, TOMORROW, join, street
+from veilgrid.billing.terms import BillingTerms, Member
+from veilgrid.community.billing.bill_messages import Account, BillJob
+from veilgrid.community.billing.member_details import with_member_details
+from veilgrid.community.log.approvals import is_vouched_for
+from veilgrid.community.log.execution import LogApplication
+from veilgrid.community.log.records import (
+    Amend,
+    ChangeCharter,
+    ConvertCharter,
+    Entry,
+    Found,
+    Propose,
+    Rejection,
+    Remove,
+    Tick,
+    digest,
+)
+from veilgrid.community.log.view import add_days
+from veilgrid.grid.horizon import Horizon
+from veilgrid.ledger.pbft.messages import Configuration
+from veilgrid.ledger.pbft.service import Context
+
+
+class Street(LocalLog):
+    def __init__(self, party_count: int = 4, rules_version: int = 3, **rules) -> None:
+        self.now_s = START_S
+        super().__init__(street(party_count, **rules), lambda: self.now_s, None, rules_version)
+
+    def amend(self, node: str, point: str = "", power_kw: float = 0.0, by: str = "operator"):
+        return self.execute(by, Propose(Amend(node, "", point, power_kw)))
+
+    def pass_days(self, count: int) -> None:
+        self.now_s += count * DAY_S
+        self.execute("party-1", Tick())
+
+    def job(self, first_day: str, day_count: int) -> BillJob:
+        """Return the accounts of a period, in which every member ever admitted has one."""
+        horizon = Horizon(
+            start=f"{first_day}T00:00+00:00", interval_minutes=1440, interval_count=day_count
+        )
+        accounts = {n: Account(n, m.join.buses[0]) for n, m in self.state.members.items()}
+        terms = BillingTerms(
+            community="",
+            currency="EUR",
+            horizon=horizon,
+            key="pro-rata",
+            members=tuple(Member(name, 1.0, 0, day_count) for name in accounts),
+            buy=(),
+            sell=(),
+            community_price=0.0,
+        )
+        return with_member_details(self.state, BillJob(terms=terms, accounts=accounts))
+
+
+def test_an_amendment_keeps_the_process_and_starts_with_the_next_plan() -> None:
+    log = Street()
+    before = log.state.processes()
+    assert log.execute("operator", Propose(Amend("anna", "Anna Berg", "AT1", 11.0))) is None
+    anna = log.state.members["anna"]
+    assert log.state.processes() == before
+    assert anna.details_on(TODAY) == join("anna")
+    corrected = join("anna", name="Anna Berg", metering_point="AT1", power_kw=11.0)
+    assert anna.details_on(TOMORROW) == anna.details() == corrected
+
+
+@pytest.mark.parametrize(
+    ("change", "rejection"),
+    [
+        (Amend("cara", "", "", 1.0), Rejection.UNKNOWN_NODE),
+        (Amend("anna", "", "", 0.0), Rejection.UNCHANGED),
+        (Amend("anna", "", "", float("nan")), Rejection.MALFORMED),
+        (Amend("anna", "x" * 201, "", 0.0), Rejection.MALFORMED),
+        (Amend("anna", "", "\uff21T2", 0.0), Rejection.INVALID_TEXT),
+        (Amend("anna", "", "at-2", 0.0), Rejection.METER_TAKEN),
+        (join("cara", metering_point="AT2"), Rejection.METER_TAKEN),
+    ],
+)
+def test_amendments_and_joins_have_the_same_checks(change, rejection) -> None:
+    log = Street()
+    log.amend("ben", "AT2")
+    assert log.execute("operator", Propose(change)) is rejection
+
+
+def test_the_log_takes_few_amendments_a_day_and_a_returning_member_no_lost_meter() -> None:
+    log = Street()
+    assert [log.amend("ben", "AT2", kw) for kw in (1, 2, 3, 4)][2:] == [None, Rejection.TOO_MANY]
+    log.execute("operator", Propose(Remove("ben")))
+    assert log.amend("anna", "AT2") is None
+    assert log.execute("operator", Propose(join("ben"))) is Rejection.METER_TAKEN
+
+
+def test_a_bill_has_the_highest_power_since_its_period_began() -> None:
+    log = Street()
+    for power_kw in (11.0, 22.0, 17.0):
+        log.amend("anna", power_kw=power_kw)
+        log.pass_days(10)
+    powers = [log.job(add_days(TODAY, n), 7).accounts["anna"].power_kw for n in (0, 1, 20, 21)]
+    assert powers == [None, 22.0, 22.0, 17.0]
+
+
+def test_swapped_metering_points_are_repaired_from_the_next_period_on() -> None:
+    log = Street()
+    log.amend("anna", "AT2")
+    log.amend("ben", "AT1")
+    assert log.job(TODAY, 7).accounts["anna"].metering_point == "AT2"
+    log.pass_days(3)
+    assert [log.amend("ben"), log.amend("anna", "AT1"), log.amend("ben", "AT2")] == [None] * 3
+    present, following = log.job(TODAY, 7), log.job(add_days(TODAY, 7), 7)
+    assert [account.metering_point for account in present.accounts.values()] == ["", ""]
+    assert [warning.where for warning in present.warnings] == ["anna", "ben"]
+    assert [account.metering_point for account in following.accounts.values()] == ["AT1", "AT2"]
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_no_bill_gives_a_member_a_meter_for_a_day_on_which_it_was_anothers(seed) -> None:
+    """The oracle notes on each day whose meter is whose, while the operator changes anything."""
+    log, choose = Street(), random.Random(seed).choice
+    holders: dict[tuple[str, str], str] = {}
+    late_count = 0
+    for step in range(40):
+        day, point = log.state.today, choose(["", "AT1", "AT2", "AT3"])
+        holders |= {
+            (day, member.details_on(day).metering_point): member.join.node
+            for member in log.state.members_on(day)
+        }
+        node = choose(list(log.state.members))
+        newcomer = join(f"new-{step}", choose(["anna", "ben", "cara"]), metering_point=point)
+        change = choose([Amend(node, "", point, 0.0)] * 4 + [newcomer, newcomer, Remove(node)])
+        log.execute("operator", Propose(change))
+        for first in range(0, step + 1, 5):
+            days = [add_days(TODAY, first + offset) for offset in range(5)]
+            for name, account in log.job(days[0], 5).accounts.items():
+                billed = filter(log.state.members[name].includes, days)
+                owners = {holders.get((own, account.metering_point)) for own in billed}
+                assert not account.metering_point or owners <= {None, name}
+                late_count += bool(account.metering_point) and None in owners
+        log.pass_days(1)
+    assert late_count > 0
+
+
+def test_the_operator_does_not_vouch_for_a_point_that_corrupt_parties_could_have_named() -> None:
+    log = Street(5, join_approvals=2)
+    for point, approvers in (("AT1", ("party-2", "party-3")), ("AT2", ("party-2", "operator"))):
+        assert [log.amend("anna", point, by=node) for node in approvers] == [None, None]
+    vouched = [is_vouched_for(log.state, "anna", point) for point in ("", "AT1", "AT2")]
+    assert vouched == [True, False, True]
+
+
+@pytest.mark.parametrize("version", [1, 2])
+def test_older_rules_treat_what_version_3_adds_as_undecodable(version) -> None:
+    state = Street(rules_version=version).state
+    old = state.charters[0].charter
+    typed = msgspec.structs.replace(old, values=b"values")
+    changes = [Amend("anna", "", "", 1.0), ConvertCharter(0, b"values"), Found(typed, ())]
+    changes.append(ChangeCharter(typed, digest(old)))
+    entries = [msgspec.msgpack.encode(Entry(int(START_S) + 9, Propose(c))) for c in changes]
+    entries.append(entries[-1].replace(b"\xc4\x06values", b"\xc4\x00"))  # An empty field.
+    application = LogApplication(Configuration(0, (), (), 0))
+    for entry in entries:
+        assert application.apply(state, Context("party-1", 0, 0, b""), entry) == (state, b"")
