@@ -23,9 +23,11 @@ from veilgrid.community.deployment_file import (
 from veilgrid.community.log.approvals import count_approvals, join_approvals, operator_organisation
 from veilgrid.community.log.changes import enact
 from veilgrid.community.log.records import (
+    Amend,
     Change,
     ChangeCharter,
     Charter,
+    ConvertCharter,
     Found,
     Join,
     Move,
@@ -64,7 +66,8 @@ class Description(msgspec.Struct, frozen=True, kw_only=True):
     id
         Identifies a pending change; empty for an approved one.
     kind
-        One of ``join``, ``restore``, ``remove``, ``move``, ``charter`` and ``founding``.
+        One of ``join``, ``restore``, ``correct``, ``remove``, ``move``, ``charter``, ``conversion``
+        and ``founding``.
     start
         The first day of a charter or a member; for a pending change, if it is approved today.
     """
@@ -323,6 +326,24 @@ def describe_change(state: LogState, change: Change) -> tuple[str, str, list[str
             return "charter", _charter_title(old, charter), list(differences(old, charter))
         case Found():
             return "founding", "the community is founded", []
+        case Amend(node):
+            return "correct", f"the details of {node} are corrected", _corrections(state, change)
+        case ConvertCharter(index):
+            note = "each upgraded party approves this by itself, if it reads the files alike"
+            return "conversion", f"the files of charter {index + 1} are stored as values", [note]
+
+
+def _corrections(state: LogState, change: Amend) -> list[str]:
+    """Return all details of a member, with the former value of each that changes."""
+    old = state.members[change.node].details()
+    labels = {"name": "name", "metering_point": "metering point", "power_kw": "power in kW"}
+    lines = []
+    for field, label in labels.items():
+        before, after = (_json(getattr(record, field) or None) for record in (old, change))
+        lines.append(f"{label}: {after}" if before == after else f"{label}: {before} -> {after}")
+    if change.metering_point not in ("", old.metering_point):
+        lines.append("warning: the member gets this meter's readings; check that it is its own")
+    return lines
 
 
 def describe_process(entry: ProcessEntry) -> str:
