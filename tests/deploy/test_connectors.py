@@ -3,7 +3,8 @@
 import contextlib
 import json
 import shutil
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from datetime import date, datetime
 from pathlib import Path
 from zoneinfo import ZoneInfo
@@ -17,22 +18,26 @@ from tests.support.connected_home import (
     ZONE,
     ConnectedHome,
     create_member,
+    pass_test,
     plan,
     settings_of,
 )
 from tests.support.connector_mocks import EvccMock
 from tests.support.mock_server import Clock
 from veilgrid.cli.deploy.connect import connect
+from veilgrid.community.settings import Settings
 from veilgrid.control.clearing import CURVE_LENGTH
 from veilgrid.errors import InputError
 from veilgrid.home.add_device import add_device
-from veilgrid.home.connectors.connection import load_connection, load_report
-from veilgrid.home.connectors.evcc import EvccSession, EvccState
+from veilgrid.home.connectors.abilities import load_results, with_new_test
+from veilgrid.home.connectors.connection import load_connection, load_report, save_connection
+from veilgrid.home.connectors.evcc import RENEWAL_S, EvccSession, EvccState
 from veilgrid.home.connectors.feed import SampleFeed
 from veilgrid.home.connectors.history import save_imported_history
 from veilgrid.home.connectors.member_devices import SetupRequest
 from veilgrid.home.connectors.session import Order
 from veilgrid.home.connectors.setup import connect_evcc
+from veilgrid.home.connectors.upkeep import Upkeep
 from veilgrid.home.devices.wishes import Departure, Wishes, save_wishes
 from veilgrid.home.member_data import open_member_data
 
@@ -59,9 +64,17 @@ def evcc() -> Iterator[EvccMock]:
         yield mock
 
 
+@pytest.fixture
+def open_session(evcc) -> Iterator[Callable[[Settings], EvccSession]]:
+    with contextlib.ExitStack() as stack:
+        yield lambda settings: stack.enter_context(
+            contextlib.closing(EvccSession(load_connection(settings), settings))
+        )
+
+
 @contextlib.contextmanager
 def started(
-    member: Path, mock: EvccMock, *, is_forecast_known: bool = True
+    member: Path, mock: EvccMock, *, is_forecast_known: bool = True, is_tested: bool = True
 ) -> Iterator[ConnectedHome]:
     """Plan the day and start the site; a table for that date states that no sun is expected."""
     folder = settings_of(member).owner_folder
@@ -69,6 +82,8 @@ def started(
         (folder / str(DAY)).mkdir()
         shutil.copy(folder / "available_kw.csv", folder / str(DAY))
     plan(settings_of(member), DAY)
+    if is_tested:
+        pass_test(settings_of(member))
     home = ConnectedHome(settings_of(member), mock.clock)
     with contextlib.closing(home.connector):
         yield home
@@ -104,10 +119,13 @@ def test_evcc_is_observed_first_and_its_battery_mode_is_renewed(member, evcc, is
     with started(member, evcc) as home:
         assert live(home, evcc, 120, SURPLUS) == 0.0
         report = load_report(settings_of(member))
-        assert [(r.command, r.was_sent) for r in report.commands] == [("the mode charge", False)]
+        assert [(str(r.command), r.was_sent) for r in report.commands] == [
+            ("the mode charge", False)
+        ]
         assert report.readings["battery"] == {"kw": 0.8, "soc_percent": 50.0}
         assert evcc.changes == []
         veilgrid("evcc", member, "--control", group=connect)
+        pass_test(settings_of(member))
         assert live(home, evcc, 60, SURPLUS) > 3.0
         for _ in range(8):
             evcc.clock.now_s += 30
@@ -127,13 +145,12 @@ def test_evcc_is_observed_first_and_its_battery_mode_is_renewed(member, evcc, is
     assert (evcc.mode, evcc.changes[-1]) == ("unknown", "DELETE /api/batterymode")
 
 
-@pytest.mark.parametrize("case", ["plain", "observing", "own plan", "by soc"])
+@pytest.mark.parametrize("case", ["plain", "observing", "own plan"])
 def test_a_car_gets_one_plan_in_evcc_and_its_owners_plan_stays(member, evcc, case) -> None:
     add_device(settings_of(member).owner_folder, CAR)
     with pytest.raises(InputError, match="the free loadpoints 1"):
         veilgrid("evcc", member, evcc.url, "car.loadpoint=2", group=connect)
     veilgrid("evcc", member, evcc.url, *["--control"] * (case != "observing"), group=connect)
-    evcc.plans_by_soc = case == "by soc"
     with started(member, evcc) as home:
         live(home, evcc, 60)
         assert evcc.changes == []
@@ -141,22 +158,21 @@ def test_a_car_gets_one_plan_in_evcc_and_its_owners_plan_stays(member, evcc, cas
         if case == "own plan":
             evcc.loadpoint["effectivePlanTime"] = "2026-06-03T05:00:00Z"
         assert live(home, evcc, 180) == 0.0, "evcc's charger has no watchdog, so it is not offered"
-        assert ("state of charge" in home.status.warnings.get("connector", "")) == evcc.plans_by_soc
         evcc.loadpoint |= {"planTime": None, "effectivePlanTime": None} if case == "plain" else {}
         live(home, evcc, 120)
     request = "POST /api/loadpoints/1/plan/energy/12.0/2026-06-02T21:00:00Z"
-    assert evcc.changes == [request] * (case in ("plain", "by soc"))
-    texts = [record.command for record in load_report(settings_of(member)).commands]
+    assert evcc.changes == [request] * (case == "plain")
+    texts = [str(record.command) for record in load_report(settings_of(member)).commands]
     assert texts == ["a plan of 12.0 kWh by 23:00"] * (case != "own plan")
 
 
-def test_a_wish_replaces_the_plan_in_evcc_and_a_pause_sets_none(member):
-    settings, evcc = settings_of(member), EvccMock(Clock(EVENING_S))
+def test_a_wish_replaces_the_plan_in_evcc_and_a_pause_sets_none(member, evcc, open_session):
+    settings = settings_of(member)
     add_device(settings.owner_folder, CAR)
     connect_evcc(settings, SetupRequest(url=evcc.url, is_controlling=True))
     evcc.loadpoint |= {"connected": True, "chargedEnergy": 2000}
     departure = {"car": Departure(40.0, EVENING_S + 12 * 3600, EVENING_S)}
-    session = EvccSession(load_connection(settings), settings)
+    session = open_session(settings)
     for wishes in (
         Wishes(is_paused=True),
         Wishes(),
@@ -166,7 +182,6 @@ def test_a_wish_replaces_the_plan_in_evcc_and_a_pause_sets_none(member):
     ):
         save_wishes(settings, {"home-2": wishes})
         session.command({}, EVENING_S)
-    evcc.close()
     assert [change.replace("/api/loadpoints/1/plan/energy", "") for change in evcc.changes] == [
         "POST /12.0/2026-06-02T21:00:00Z",
         "POST /38.0/2026-06-03T05:00:00Z",
@@ -211,16 +226,20 @@ def test_what_a_plan_does_not_know_leaves_the_battery_alone(member, evcc, load, 
 
 @pytest.mark.parametrize("phase_s", [0, 9, 19, 29])
 @pytest.mark.parametrize("driver", ["complete", "switch", "reserve"])
-def test_a_battery_that_lacks_holdcharge_does_not_go_on_charging(member, evcc, driver, phase_s):
+def test_a_battery_that_lacks_holdcharge_does_not_go_on_charging(
+    member, evcc, open_session, driver, phase_s
+):
     settings, evcc.driver, evcc.pv_w = settings_of(member), driver, 1800.0
     connect_evcc(settings, SetupRequest(url=evcc.url, battery_kw=5.0, is_controlling=True))
-    session = EvccSession(load_connection(settings), settings)
+    session = open_session(settings)
+
+    upkeep = Upkeep(load_connection(settings).devices, RENEWAL_S)
 
     def keep(mode: str, seconds: int) -> None:
         for _ in range(seconds):
             evcc.clock.now_s += 1
             session.read(evcc.clock())
-            session.command({"battery": Order(mode)}, evcc.clock())
+            upkeep.command(session, {"battery": Order(mode)}, {}, evcc.clock())
 
     keep("hold", 40)
     # The second order may come before a poll has shown the effect of the first.
@@ -231,20 +250,92 @@ def test_a_battery_that_lacks_holdcharge_does_not_go_on_charging(member, evcc, d
     assert session.problems == []
 
 
-def test_the_owner_hears_of_a_battery_that_lacks_holdcharge(member, evcc) -> None:
-    evcc.driver, evcc.pv_w = "reserve", 5200.0
-    veilgrid("evcc", member, evcc.url, "--battery-kw", 5, "--control", group=connect)
-    with started(member, evcc) as home:
-        assert live(home, evcc, 600, SCARCITY) == 0.0
-        assert "left to its own control" in home.status.warnings["device_not_following"]
-        assert (evcc.mode, evcc.device_mode) == ("unknown", "normal")
+@pytest.mark.parametrize("driver", ["complete", "reserve"])
+def test_the_test_finds_out_whether_a_battery_has_holdcharge(member, evcc, driver) -> None:
+    settings, evcc.driver = settings_of(member), driver
+    request = SetupRequest(url=evcc.url, battery_kw=5.0, is_controlling=True)
+    connection = with_new_test(connect_evcc(settings, request).connection)
+    save_connection(settings, connection)
+    with started(member, evcc, is_tested=False) as home:
+        assert (live(home, evcc, 60, SURPLUS), evcc.changes) == (0.0, [])
+        assert live(home, evcc, 420, None) > 3.0
+        evcc.pv_w = 2000.0
+        live(home, evcc, 900, None)
+        failed = load_results(settings, connection)["battery"].failed
+        assert failed == ("hold_surplus",) * (driver == "reserve")
+        live(home, evcc, 900, SCARCITY)
+        assert evcc.device_mode == ("normal" if failed else "holdcharge")
+        assert "device_not_following" not in home.status.warnings
+        live(home, evcc, 420, SURPLUS)
+        assert evcc.device_mode == "charge", "its other modes stay in use"
 
 
-def test_a_mode_that_evcc_does_not_confirm_is_deleted(member, evcc) -> None:
+def test_a_vehicle_with_a_state_of_charge_gets_its_plan_in_percent(member, evcc, open_session):
+    settings = settings_of(member)
+    add_device(settings.owner_folder, CAR)
+    connect_evcc(settings, SetupRequest(url=evcc.url, is_controlling=True))
+    evcc.loadpoint |= {"connected": True, "chargedEnergy": 0}
+    session = open_session(settings)
+
+    def step() -> str:
+        evcc.clock.now_s += 60
+        session.read(evcc.clock())
+        session.command({}, evcc.clock())
+        session.read(evcc.clock())
+        return " ".join(map(str, session.problems))
+
+    step()
+    evcc.recognise_vehicle(0.0)
+    assert "when evcc has read its state of charge" in step()
+    evcc.loadpoint["vehicleSoc"] = 40.0
+    assert step() == ""
+    save_wishes(settings, {"home-2": Wishes(charge_until_s={"car": EVENING_S + 36_000})})
+    evcc.loadpoint["planActive"] = True
+    assert ["draws nothing" in step() for _ in range(6)] == [False] * 5 + [True]
+    assert evcc.changes == [
+        "POST /api/loadpoints/1/plan/energy/14.0/2026-06-02T21:00:00Z",
+        "DELETE /api/loadpoints/1/plan/energy",
+        "POST /api/vehicles/db:1/plan/soc/68/2026-06-02T21:00:00Z",
+        "POST /api/vehicles/db:1/plan/soc/80/2026-06-02T18:53:05Z",  # 20 kWh to the owner's limit.
+    ]
+
+
+@pytest.mark.parametrize(
+    ("meter", "key"),
+    [("grid", ("", "grid_kw")), ("battery", ("battery", "kw")), ("pv", ("solar", "kw"))],
+)
+def test_a_meter_that_fails_in_evcc_has_no_value(member, evcc, open_session, meter, key) -> None:
+    settings, evcc.pv_w = settings_of(member), 500.0
+    connect_evcc(settings, SetupRequest(url=evcc.url, battery_kw=5.0, is_controlling=True))
+    session = open_session(settings)
+    assert key in session.read(evcc.clock())
+    evcc.broken, deadline = {meter}, time.monotonic() + 60
+    while key in (values := session.read(evcc.clock())):  # The error takes another connection.
+        evcc.clock.now_s += 10
+        assert time.monotonic() < deadline
+    assert len(values) == (2 if meter == "battery" else 3)
+    assert "evcc has no reading of" in str(session.problems[0])
+    evcc.broken = set()
+    while key not in session.read(evcc.clock()):
+        evcc.clock.now_s += 10
+        assert time.monotonic() < deadline
+
+
+@pytest.mark.parametrize(("rates", "is_warned"), [("", False), ([], False), ("status: 503", True)])
+def test_a_tariff_that_evcc_has_given_up_is_reported(member, evcc, open_session, rates, is_warned):
+    evcc.tariffs["grid"] = rates
+    connect_evcc(settings_of(member), SetupRequest(url=evcc.url))
+    session = open_session(settings_of(member))
+    session.command({}, EVENING_S)
+    session.read(EVENING_S)
+    assert ("Restart evcc" in str(session.problems)) == is_warned
+
+
+def test_a_mode_that_evcc_does_not_confirm_is_deleted(member, evcc, open_session) -> None:
     settings = settings_of(member)
     connect_evcc(settings, SetupRequest(url=evcc.url, battery_kw=5.0, is_controlling=True))
     evcc.MODES = ("unknown", "other", "normal", "hold", "charge")
-    session = EvccSession(load_connection(settings), settings)
+    session = open_session(settings)
     assert session.command({"battery": Order("charge")}, EVENING_S) == []
     assert (evcc.mode, evcc.changes[-1]) == ("unknown", "DELETE /api/batterymode")
 
@@ -261,26 +352,25 @@ def test_the_number_of_batteries_is_no_capacity(member, evcc, capacities, kwh) -
 
 
 @pytest.mark.parametrize(
-    ("name", "capacity_kwh", "obstacles"),
-    [("demo", 13.4, ["", "Off", "heating"]), ("limit", 10, ["heating"]), ("plain", None, ["Off"])],
+    ("name", "capacity_kwh", "heating"),
+    [("demo", 13.4, [False, False, True]), ("limit", 10, [True]), ("plain", None, [False])],
 )
-def test_the_states_of_evcc_0_313_2_are_read(name, capacity_kwh, obstacles) -> None:
+def test_the_states_of_evcc_0_313_2_are_read(name, capacity_kwh, heating) -> None:
     path = Path(__file__).parents[3] / "shared" / "devices" / "evcc" / f"state-{name}.json"
     if not path.exists():
         pytest.skip("the recorded states of evcc are not beside the checkout")
     state = EvccState(json.loads(path.read_bytes()))
     assert (state.capacity_kwh, state.battery_mode) == (capacity_kwh, "unknown")
-    for number, word in zip(state.loadpoints, obstacles, strict=True):
-        assert word in state.plan_obstacle(number) if word else not state.plan_obstacle(number)
+    assert [*map(state.is_heating, state.loadpoints)] == heating
 
 
-def test_a_charger_that_is_off_gets_its_plan_only_when_it_is_on(member, evcc) -> None:
+def test_a_charger_that_is_off_gets_its_plan_only_when_it_is_on(member, evcc, open_session) -> None:
     settings = settings_of(member)
     add_device(settings.owner_folder, CAR)
     connect_evcc(settings, SetupRequest(url=evcc.url, is_controlling=True))
     save_wishes(settings, {"home-2": Wishes(charge_until_s={"car": EVENING_S + 3600})})
     evcc.loadpoint["connected"] = True
-    session = EvccSession(load_connection(settings), settings)
+    session = open_session(settings)
     for mode, plan_count in (("off", 0), ("pv", 1), ("off", 0)):
         evcc.loadpoint["mode"] = mode
         evcc.clock.now_s += 60

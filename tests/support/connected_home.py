@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from datetime import date
 from pathlib import Path
+from typing import get_args
 
 import numpy as np
 
@@ -12,6 +13,8 @@ from veilgrid.community.daily.messages import OperatorInputs
 from veilgrid.community.gate_closure import PlanningRun
 from veilgrid.community.settings import Settings, read_settings
 from veilgrid.community.status import ServiceStatus
+from veilgrid.home.connectors.abilities import Ability, DeviceResult, load_results, save_results
+from veilgrid.home.connectors.connection import load_connection
 from veilgrid.home.connectors.connector import Connector
 from veilgrid.home.controller import Controller
 from veilgrid.home.day_files import snapshot_at_gate_closure, store_plan
@@ -66,6 +69,13 @@ def plan(settings: Settings, day: date, evening_price: float = 300.0) -> None:
     models = [model for model in scenario.day().sites if model.name in settings.me.buses]
     base_mva, money = scenario.network.base_mva, {"payment": 0, "cost_alone": 0}
     store_plan(closed, [site_plan_json(m, m.uncontrolled, base_mva, **money) for m in models])
+
+
+def pass_test(settings: Settings) -> None:
+    """Store that the commanded devices have shown all abilities, before the connector starts."""
+    connection = load_connection(settings)
+    result = DeviceResult(state="passed", passed=get_args(Ability))
+    save_results(settings, connection, dict.fromkeys(load_results(settings, connection), result))
 
 
 class ConnectedHome:

@@ -1,12 +1,19 @@
 """A loopback mock of evcc, on a clock that the test moves.
 
-It follows evcc 0.313.2: its answers to battery modes and its `/api/state` as they were observed,
-and the effects of modes and plans in `core/site_api.go`, `core/site_battery.go`, `core/site.go`,
-`core/loadpoint.go` and `meter/usage_battery.go`.
+Its replies are those of evcc 0.313.2; `tests.support.real_evcc` checks them against that program.
+The battery that is driven by its reserve follows that version's `meter/usage_battery.go`. The
+earlier form of the state has not been compared with a program.
 """
 
+import json
+import logging
 import re
+import socket
 from datetime import datetime
+
+from websockets.frames import Frame, Opcode
+from websockets.protocol import State
+from websockets.server import ServerProtocol
 
 from tests.support.home_assistant_mock import TOKEN, HomeAssistantMock  # noqa: F401
 from tests.support.mock_server import Clock, MockServer
@@ -20,12 +27,15 @@ class EvccMock(MockServer):
     """
 
     MODES = ("unknown", "normal", "hold", "charge", "holdcharge")
+    websocket_paths = ("/ws",)
     CYCLE_S = 30.0
     """evcc passes a mode on to the battery in its next control cycle."""
 
     def __init__(self, clock: Clock, *, is_old: bool = False) -> None:
         super().__init__(clock)
-        self.is_old, self.is_controllable, self.plans_by_soc = is_old, True, False
+        self.is_old, self.is_controllable, self.vehicle = is_old, True, None
+        self.broken, self.tariffs = set[str](), dict[str, list | str]()
+        self._listeners, self._grid_w = list[socket.socket](), 0.0
         self.load_w, self.pv_w, self.changes = 800.0, 0.0, list[str]()
         self.driver, self.capacities_kwh = "complete", [10]
         self.loadpoint = {"connected": False, "chargePower": 0, "chargedEnergy": 9000}
@@ -46,6 +56,28 @@ class EvccMock(MockServer):
         self._run_cycles()
         return self._device_mode
 
+    def recognise_vehicle(self, soc_percent: float) -> None:
+        self.vehicle = {"title": "", "capacity": 50, "repeatingPlans": None}
+        self.loadpoint |= {"vehicleName": "db:1", "vehicleSoc": soc_percent}
+        self.loadpoint |= {"effectivePlanTime": None, "effectiveLimitSoc": 80}
+
+    def converse(self, stream: socket.socket) -> None:
+        protocol = ServerProtocol(state=State.OPEN, logger=logging.Logger("mock", logging.CRITICAL))
+        self._listeners.append(stream)
+        try:
+            while protocol.state is State.OPEN and (data := stream.recv(65536)):
+                protocol.receive_data(data)
+                stream.sendall(b"".join(protocol.data_to_send()))
+        finally:
+            self._listeners.remove(stream)
+
+    def _log_errors(self) -> None:
+        for meter in self.broken:
+            text = f"{meter}{' 1' * (meter != 'grid')} power: unexpected status: 500"
+            message = json.dumps({"log": {"message": text, "level": "error"}}).encode()
+            for stream in list(self._listeners):
+                stream.sendall(Frame(Opcode.TEXT, message).serialize(mask=False))
+
     def _mode_at(self, time_s: float) -> str:
         return self._mode if time_s - self._mode_s <= 60.0 else "unknown"
 
@@ -63,21 +95,26 @@ class EvccMock(MockServer):
                 self._site_mode = mode
 
     def _state(self) -> dict:
-        demand_w = self.load_w - self.pv_w
+        self._log_errors()
+        demand_w, pv_w = self.load_w - self.pv_w, 0.0 if "pv" in self.broken else self.pv_w
         by_mode = {"charge": -5000.0, "hold": min(demand_w, 0), "holdcharge": max(demand_w, 0)}
         battery_w = by_mode.get(self._device_mode, demand_w)
+        self._grid_w = self._grid_w if "grid" in self.broken else demand_w - battery_w
+        battery_w = 0.0 if "battery" in self.broken else battery_w
         capacities = self.capacities_kwh
         totals = {"power": battery_w, "soc": 50}
         totals["capacity"] = sum(capacities) if all(capacities) else len(capacities)
         device = {"power": battery_w / len(capacities), "soc": 50}
         device["controllable"] = self.is_controllable
         devices = [device | ({"capacity": kwh} if kwh else {}) for kwh in capacities]
-        state = {"pvPower": self.pv_w, "pv": [{"power": self.pv_w}], "gridConfigured": True}
+        state = {"pvPower": pv_w, "pv": [{"power": pv_w}], "gridConfigured": True}
+        state |= {"interval": self.CYCLE_S, "batteryModeExternal": self.mode}
+        state["vehicles"] = {"db:1": self.vehicle} if self.vehicle else {}
         state |= {"loadpoints": self.loadpoints, "batteryMode": self._site_mode}
         if self.is_old:
             state |= {f"battery{key.title()}": value for key, value in totals.items()}
-            return state | {"gridPower": demand_w - battery_w, "battery": devices}
-        grid = {"power": demand_w - battery_w}
+            return state | {"gridPower": self._grid_w, "battery": devices}
+        grid = {"power": self._grid_w}
         return state | {"grid": grid, "battery": totals | {"devices": devices}}
 
     def request(self, method: str, path: str, _headers: dict, _body: bytes) -> tuple[int, object]:
@@ -96,13 +133,23 @@ class EvccMock(MockServer):
                 assert re.fullmatch(r"[0-9.]+/[0-9TZ:.+-]+", f"{kwh}/{time}")
                 if datetime.fromisoformat(time).timestamp() < self.clock():
                     return 400, {"error": "timestamp is in the past"}
-                effective = None if self.plans_by_soc else time
+                effective = None if self.vehicle else time
                 self.loadpoint |= {"planTime": time, "effectivePlanTime": effective}
                 self.loadpoint["planEnergy"] = float(kwh)
                 answer = {"energy": float(kwh), "time": time}
             case "DELETE", ["loadpoints", "1", "plan", "energy"]:
                 self.loadpoint |= {"planTime": None, "effectivePlanTime": None, "planEnergy": 0}
                 answer = {}
+            case "POST", ["vehicles", "db:1", "plan", "soc", soc, time]:
+                answer = self.vehicle["plan"] = {"soc": int(soc), "time": time}
+                self.loadpoint["effectivePlanTime"] = time
+            case "DELETE", ["vehicles", "db:1", "plan", "soc"]:
+                self.vehicle.pop("plan", None)
+                self.loadpoint["effectivePlanTime"], answer = None, {}
+            case "GET", ["tariff", name]:
+                if isinstance(rates := self.tariffs.get(name, ""), str):
+                    return 404, {"error": f"tariff not available{rates and ': '}{rates}"}
+                answer = {"rates": rates}
             case _:
                 return 404, {}
         return 200, {"result": answer} if self.is_old else answer

@@ -105,12 +105,15 @@ RELIABILITY: Final = StateKind("reliability.msgpack", _SET_ASIDE, encoding="msgp
 WRITE_BUDGETS: Final = StateKind("write-budgets.json", _SET_ASIDE)
 STORED_ENERGY: Final = StateKind("stored-energy.json", _IGNORE, is_flushed=False)
 WISHES: Final = StateKind("wishes.json", _FAIL)
+SUPPLIER_PRICES: Final = StateKind("supplier-prices.json", _FAIL)
 SETPOINTS: Final = StateKind("setpoints.json", _IGNORE, is_flushed=False)
 DELIVERIES: Final = StateKind("deliveries/{}.json", _FAIL, _HISTORY_DAYS)
 FLEXIBILITY: Final = StateKind("flexibility.json", _IGNORE, is_flushed=False)
 # Connectors. The connection holds an access token. Imported history serves forecasts, never bills.
 CONNECTION: Final = StateKind("connection.json", _FAIL)
 CONNECTOR_REPORT: Final = StateKind("connector-report.json", _IGNORE, is_flushed=False)
+COMMISSIONING: Final = StateKind("commissioning.json", _SET_ASIDE)
+WEATHER: Final = StateKind("weather.json", _SET_ASIDE, is_flushed=False)
 IMPORTED_HISTORY: Final = StateKind("imported-history.json", _SET_ASIDE)
 # Billing.
 PERIOD_RECORDS: Final = StateKind("billing/{}.json", _FAIL)

@@ -114,9 +114,16 @@ class _CommandedDevice(_BaseDevice):
     live_control: str = ""
     deadband_mw: float | None = None
     writes_per_day: float | None = None
+    command_gap_minutes: float | None = None
 
     def _check_control(self) -> Iterator[Finding]:
-        names = ("deadband_mw", "min_on_minutes", "min_off_minutes", "step_mw")
+        names = (
+            "deadband_mw",
+            "command_gap_minutes",
+            "min_on_minutes",
+            "min_off_minutes",
+            "step_mw",
+        )
         yield from _check_not_negative(self, *(name for name in names if hasattr(self, name)))
         if self.live_control not in ("", *(choices := ("power", *self.interfaces, "none"))):
             advice = f"write one of {', '.join(choices)}"

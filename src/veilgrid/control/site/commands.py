@@ -73,6 +73,7 @@ def may_write(device: DeviceState, now_s: float, *, is_urgent: bool, is_closing:
     if is_urgent:
         return device.writes_left >= 2.0 and now_s - device.written_s >= URGENT_GAP_S
     gap_s = MODE_GAP_S if device.settings.interface == "modes" else GAP_S
+    gap_s = max(gap_s, device.settings.command_gap_s)
     return device.writes_left >= 4.0 and now_s - device.written_s >= gap_s and not is_closing
 
 
@@ -99,6 +100,8 @@ def choose_for_store(
         charging = min(role.high_kw, max(leeway.high, 0.0))
         present = Option(charging, mode) if mode == "charge" else present
         options = [Option(wish.own, "normal"), Option(0.0, "hold"), Option(charging, "charge")]
+        if wish.own > 0.0 and not settings.can_hold_surplus:
+            del options[1]
         chosen = _choose_among(options, present, device, wish)
     elif settings.interface == "sg_ready":
         options = [Option(wish.own, "normal"), Option(role.high_kw, "encourage")]

@@ -253,8 +253,8 @@ def _store_range(
     energy = role.idle(device.energy or 0.0, hours, device.drain_kw)
     energy = clip(energy + hours * role.gain(device.power), 0.0, role.full)
     low, high, _ = sustained_range(view, device, role, energy, start_s, end_s)
-    if settings.interface == "modes":  # No mode discharges beyond the site's own demand.
-        low = max(low, min(-view.meter.baseline_kw, 0.0))
+    if settings.interface == "modes":
+        low = max(low, settings.least_mode_demand_kw(view.meter.baseline_kw, high))
     if (locked := min(lock_s(device, start_s) / QUARTER_S, 1.0)) > 0.0:
         if device.is_on:
             low = max(low, locked * max(settings.min_kw, device.power * (not settings.min_kw)))

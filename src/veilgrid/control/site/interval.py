@@ -132,8 +132,8 @@ class IntervalControl:
             self._needs[device.name] = needs
         leeway = self._leeways[device.name] = find_leeway(device, role, needs, energy, now_s, hours)
         low, high, idle, is_pressing, _ = leeway
-        if settings.interface == "modes":  # No mode discharges beyond the site's own demand.
-            low = max(low, min(-others, 0.0))
+        if settings.interface == "modes":
+            low = max(low, settings.least_mode_demand_kw(others, high))
         elif (locked := lock_s(device, now_s) / remaining_s) > 0.0:
             if settings.interface == "sg_ready":
                 kept = min(locked, 1.0)
@@ -142,6 +142,10 @@ class IntervalControl:
                 low = max(low, min(min(locked, 1.0) * settings.min_kw, high))
             elif not is_pressing:
                 high = max(min(high, (1.0 - locked) * role.high_kw), low)
+        waiting = min((device.written_s + settings.command_gap_s - now_s) / remaining_s, 1.0)
+        if settings.command_gap_s and waiting > 0.0:  # It keeps its power until its next command.
+            kept = waiting * min(max(device.power, low), high)
+            low, high = (kept + (1.0 - waiting) * bound for bound in (low, high))
         return low, high, idle
 
     def command(self, now_s: float, baseline_kw: float, dispatch: Dispatch | None) -> list[Command]:

@@ -46,6 +46,10 @@ class DeviceSettings:
         The minimum that plans respect too.
     kw_per_ampere
         Zero unless the device is a charger.
+    command_gap_s
+        The least time between two commands that neither a need nor a limit calls for.
+    can_hold_surplus
+        False for a battery with modes whose ``hold`` only stops it from discharging.
     temperatures
         Those of the empty and of the full thermal store, in degrees Celsius.
     is_ideal
@@ -65,6 +69,8 @@ class DeviceSettings:
     kw_per_ampere: float = 0.0
     min_on_s: float = 0.0
     min_off_s: float = 0.0
+    command_gap_s: float = 0.0
+    can_hold_surplus: bool = True
     temperatures: tuple[float, float] | None = None
     is_ideal: bool = False
 
@@ -72,6 +78,13 @@ class DeviceSettings:
     def rating_kw(self) -> float:
         """The highest power in either direction."""
         return max(self.draw_kw, self.feed_kw)
+
+    def least_mode_demand_kw(self, others_kw: float, high_kw: float) -> float:
+        """Return the lowest demand of a battery with modes, beside that of the rest of the site.
+
+        No mode discharges beyond the site's own demand.
+        """
+        return min(-others_kw, 0.0 if self.can_hold_surplus else max(high_kw, 0.0))
 
     def idealised(self) -> "DeviceSettings":
         """Return the settings of a device that takes any power at any time."""
@@ -83,6 +96,7 @@ class DeviceSettings:
             step_kw=0.0,
             min_on_s=0.0,
             min_off_s=0.0,
+            command_gap_s=0.0,
             is_ideal=True,
         )
 
@@ -126,5 +140,6 @@ def _settings_of(device: Any) -> DeviceSettings:
         kw_per_ampere=kw_per_ampere,
         min_on_s=stated("min_on_minutes", 60.0 * on_minutes, 60.0),
         min_off_s=stated("min_off_minutes", 60.0 * off_minutes, 60.0),
+        command_gap_s=stated("command_gap_minutes", 0.0, 60.0),
         temperatures=None if empty is None or full is None else (empty, full),
     )

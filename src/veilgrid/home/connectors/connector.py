@@ -5,7 +5,7 @@ import logging
 import math
 import threading
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Final
 
@@ -14,21 +14,26 @@ from veilgrid.community.state import CONNECTOR_REPORT, StateError
 from veilgrid.community.status import WARNING_DELAY_S, ServiceStatus
 from veilgrid.control.site.device import DeviceMemory
 from veilgrid.errors import HandshakeFailed, SetupError, TransportError
+from veilgrid.home.connectors.commissioning import Commissioning
 from veilgrid.home.connectors.connection import (
     REPORT_INTERVAL_S,
+    SYSTEM_NAMES,
     CommandRecord,
     Connection,
     ConnectorReport,
     load_connection,
     load_report,
 )
-from veilgrid.home.connectors.evcc import EvccSession
+from veilgrid.home.connectors.evcc import RENEWAL_S, EvccSession
 from veilgrid.home.connectors.feed import SampleFeed
 from veilgrid.home.connectors.home_assistant.session import HomeAssistantSession
-from veilgrid.home.connectors.session import NORMAL, Order, Session
+from veilgrid.home.connectors.session import NORMAL, Change, Order, Session
 from veilgrid.home.connectors.site import ConnectedSite, Reach
+from veilgrid.home.connectors.upkeep import Upkeep
+from veilgrid.home.connectors.weather import record_weather
 from veilgrid.home.controller import Controller
 from veilgrid.home.devices.mqtt_topics import LiveSetpoint
+from veilgrid.i18n.notices import Notice, make_notice, notice_of
 
 CONNECTOR: Final = "connector"
 """The key of the connector's problems in the health check."""
@@ -36,6 +41,7 @@ _STEP_S, _RETRY_S = 1.0, 10.0
 _LOGIN_RETRY_S: Final = 6 * 3600.0
 """Home Assistant can ban an address after a few failed logins."""
 _REJECTION_S: Final = 300.0
+_WEATHER_S: Final = 1800.0
 _RECORDS_MAX: Final = 50
 _log = logging.getLogger("veilgrid.node")
 
@@ -57,9 +63,13 @@ class Connector:
         self._clock, self._sites = clock, dict[str, ConnectedSite]()
         self._connection: Connection | None = None
         self._session: Session | None = None
+        self._test: Commissioning | None = None
+        self._upkeep, self._weather_s = Upkeep({}), -math.inf
         self._feed, self._values = SampleFeed(), dict[tuple[str, str], float]()
         self._retry_s, self._connected_s, self._reported_s = -math.inf, clock(), -math.inf
-        self._failure, self._damage, self._rejection = "", "", ("", -math.inf)
+        self._failure: Notice | str = ""
+        self._rejection: tuple[Notice | str, float] = "", -math.inf
+        self._damage = ""
         self._previewed, self._reported = dict[str, Order](), tuple[object, ...]()
         self._records = deque[CommandRecord](maxlen=_RECORDS_MAX)
         with contextlib.suppress(StateError):
@@ -88,11 +98,11 @@ class Connector:
         try:
             if self._session is None and not 0.0 < self._retry_s - self._clock() <= _LOGIN_RETRY_S:
                 self._session, self._failure = self._open(connection), ""
-            if self._session is not None:
-                self._exchange(connection, self._session)
+            if self._session is not None and self._test is not None:
+                self._exchange(connection, self._session, self._test)
         except (TransportError, SetupError) as error:
             is_login = isinstance(error, HandshakeFailed)
-            self._failure, self._retry_s = str(error), self._clock() + _RETRY_S
+            self._failure, self._retry_s = notice_of(error), self._clock() + _RETRY_S
             if is_login:
                 self._retry_s, self._connected_s = self._clock() + _LOGIN_RETRY_S, -math.inf
             self._drop_session()
@@ -120,6 +130,7 @@ class Connector:
             connection, self._damage = None, f"{error}, or run `veilgrid connect remove`"
         if connection != self._connection:
             self._release()
+            self._test = None if connection is None else Commissioning(self._settings, connection)
             self._connection, self._retry_s, self._failure = connection, -math.inf, ""
             self._feed, self._previewed, self._connected_s = SampleFeed(), {}, self._clock()
 
@@ -129,16 +140,19 @@ class Connector:
             if connection.system == "evcc"
             else HomeAssistantSession(connection)
         )
+        self._upkeep = Upkeep(connection.devices, RENEWAL_S if connection.system == "evcc" else 0.0)
         task = "control" if connection.is_controlling else "observe"
         _log.info("connected to %s to %s the devices", connection.name, task)
         return session
 
     def _drop_session(self) -> None:
         session, self._session, self._values = self._session, None, {}
+        if self._test is not None:
+            self._test.interrupt(self._clock())
         if session is not None:
             session.close()
 
-    def _exchange(self, connection: Connection, session: Session) -> None:
+    def _exchange(self, connection: Connection, session: Session, test: Commissioning) -> None:
         self._values = session.read(self._clock())
         now_s = self._connected_s = self._clock()
         # The controller takes no readings before the first plan, so they must stay due.
@@ -146,16 +160,28 @@ class Connector:
         samples = self._feed.samples(self._values, now_s) if site else []
         problem = samples and self._controller.on_samples(connection.bus, samples)
         if problem and abs(now_s - self._rejection[1]) > _REJECTION_S:
-            self._rejection = f"A reading {problem}. Check the sensor and its unit.", now_s
+            notice = make_notice(
+                "reading_rejected",
+                "A reading {problem}. Check the sensor and its unit.",
+                problem=problem,
+            )
+            self._rejection = notice, now_s
         setpoints = self._controller.setpoints() if connection.is_controlling else {}
-        orders = {n: _order(setpoints[n]) for n in session.reachable & setpoints.keys()}
-        self._record(session.command(orders, now_s))
+        orders = test.step(session, self._values, self._upkeep, now_s)
+        for name in session.reachable & setpoints.keys():
+            if test.interface(name) != "none":
+                orders[name] = _order(setpoints[name])
+        self._record(self._upkeep.command(session, orders, self._values, now_s))
         for name, setpoint in (site.preview_setpoints if site else {}).items():
             if not (order := _order(setpoint)).is_like(self._previewed.get(name, NORMAL)):
                 self._previewed[name] = order
                 self._record([(name, str(order), False)])
+        if abs(now_s - self._weather_s) >= _WEATHER_S:
+            self._weather_s = now_s
+            with contextlib.suppress(StateError):  # The controller reports a full disk.
+                record_weather(self._settings, session.weather(), now_s)
 
-    def _record(self, changes: list[tuple[str, str, bool]]) -> None:
+    def _record(self, changes: Iterable[Change]) -> None:
         for device, text, was_sent in changes:
             self._records.append(CommandRecord(self._clock(), device, text, was_sent))
             _log.info("%s %s: %s", device, "is set to" if was_sent else "would be set to", text)
@@ -163,17 +189,27 @@ class Connector:
     def _report(self, connection: Connection) -> None:
         now_s, session = self._clock(), self._session
         problems = list(session.problems) if session else [self._failure] * bool(self._failure)
+        if session and self._test:
+            problems += [*self._upkeep.problems(now_s), *self._test.problems()]
         if session and self._feed.is_grid_frozen:
             problems.append(
-                f"The grid power has not changed for an hour, so it is ignored. Check the meter in "
-                f"{connection.name}."
+                make_notice(
+                    "grid_frozen",
+                    "The grid power has not changed for an hour, so it is ignored. Check the meter "
+                    "in {system}.",
+                    system=SYSTEM_NAMES[connection.system],
+                )
             )
         if session and connection.bus not in self._sites:
-            problems.append("Readings are not used until the site has its first plan.")
+            problems.append(
+                make_notice(
+                    "no_first_plan", "Readings are not used until the site has its first plan."
+                )
+            )
         if session and now_s - self._rejection[1] <= _REJECTION_S:
             problems.append(self._rejection[0])
         is_brief = session is None and now_s - self._connected_s <= WARNING_DELAY_S
-        self._status.set_warning(CONNECTOR, "" if is_brief else " ".join(problems))
+        self._status.set_warning(CONNECTOR, "" if is_brief else " ".join(map(str, problems)))
         summary = session is None, problems, list(self._records)
         if summary == self._reported and abs(now_s - self._reported_s) < REPORT_INTERVAL_S:
             return
@@ -199,18 +235,20 @@ class Connector:
 
     def _reach(self, bus: str) -> Reach:
         """Return what can be commanded at a bus now. The controller's thread calls it."""
-        connection, session = self._connection, self._session
-        if connection is None or connection.bus != bus:
+        connection, session, test = self._connection, self._session, self._test
+        if connection is None or test is None or connection.bus != bus:
             return Reach(others=self._others if self._damage else "power")
         reachable = session.reachable if session and connection.is_controlling else set()
         devices = connection.devices.items()
-        interfaces = {n: device.interface if n in reachable else "none" for n, device in devices}
+        interfaces = {n: test.interface(n) if n in reachable else "none" for n, _ in devices}
+        gaps_s = {name: device.command_gap_s for name, device in devices}
         if connection.is_controlling:
-            return Reach(interfaces, self._others)
+            taking_surplus = {name for name, _ in devices if not test.can_hold_surplus(name)}
+            return Reach(interfaces, self._others, None, gaps_s, taking_surplus)
         # In Home Assistant, a member may want to see the commands before picking their entities.
         unpicked = "none" if connection.system == "evcc" else "power"
         preview = {n: unpicked if d.interface == "none" else d.interface for n, d in devices}
-        return Reach(interfaces, self._others, preview)
+        return Reach(interfaces, self._others, preview, gaps_s)
 
 
 def _order(setpoint: LiveSetpoint) -> Order:

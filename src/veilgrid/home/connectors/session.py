@@ -3,6 +3,19 @@
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
+from veilgrid.i18n.notices import Notice, make_notice
+
+Change = tuple[str, Notice | str, bool]
+"""A device, the command that it has got, and whether that was really sent."""
+
+_MODE_NAMES: Final = {
+    "charge": make_notice("mode_charge", "charge"),
+    "hold": make_notice("mode_hold", "hold"),
+    "holdcharge": make_notice("mode_hold_surplus", "hold during a surplus"),
+    "block": make_notice("mode_block", "block"),
+    "encourage": make_notice("mode_encourage", "encourage"),
+}
+
 
 class Order(NamedTuple):
     """A command for a device: a mode of the site controller, and the feed-in for ``power``."""
@@ -11,9 +24,20 @@ class Order(NamedTuple):
     kw: float = 0.0
 
     def __str__(self) -> str:
+        return str(self.notice)
+
+    @property
+    def notice(self) -> Notice:
+        """The command as the end of the sentence "The device is set to"."""
+        if self.mode == "normal":
+            return make_notice("order_normal", "its own control")
         if self.mode != "power":
-            return "its own control" if self.mode == "normal" else f"the mode {self.mode}"
-        return f"{'feed in' if self.kw > 0.0 else 'draw'} {abs(self.kw):.2f} kW"
+            return make_notice(
+                "order_mode", "the mode {mode}", mode=_MODE_NAMES.get(self.mode, self.mode)
+            )
+        if self.kw > 0.0:
+            return make_notice("order_feed_in", "feed in {kw:.2f} kW", kw=self.kw)
+        return make_notice("order_draw", "draw {kw:.2f} kW", kw=abs(self.kw))
 
     def is_like(self, other: "Order") -> bool:
         """Return whether both are the same command; a mode's power is only an expectation."""
@@ -43,23 +67,30 @@ class Session(Protocol):
 
     Attributes
     ----------
-    problems
-        What the owner should know now, as complete sentences.
     reachable
         The devices to which a command can be delivered safely now.
     """
 
-    problems: list[str]
     reachable: set[str]
+
+    @property
+    def problems(self) -> Sequence[Notice | str]:
+        """What the owner should know now, as complete sentences."""
 
     def read(self, now_s: float) -> dict[tuple[str, str], float]:
         """Return the values that are available, by device and key, and update the attributes."""
 
-    def command(self, orders: Mapping[str, Order], now_s: float) -> list[tuple[str, str, bool]]:
-        """Keep these orders in force and all other devices under their own control.
+    def command(self, orders: Mapping[str, Order], now_s: float) -> Sequence[Change]:
+        """Keep these orders in force and all other devices under their own control."""
 
-        Returns the device and the text of each change, and whether it was really sent.
-        """
+    def renew(self, name: str, now_s: float) -> None:
+        """Send a device's present order again, even if it appears to be in force."""
+
+    def settings(self, name: str) -> dict[str, str]:
+        """Return those of a device's settings that must be as before after a release."""
+
+    def weather(self) -> Weather:
+        """Return the forecasts that the system has."""
 
     def close(self) -> None:
         """End the connection."""

@@ -4,7 +4,7 @@ The other devices keep their own control, so the site offers none of their flexi
 connector only observes, a second controller, the *preview*, shows what would have been commanded.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 from veilgrid.control.day_ahead import SiteSchedule
@@ -26,11 +26,17 @@ class Reach:
         By device. ``others`` is for the devices that are not listed.
     preview
         The interfaces that control would have; None unless the connector only observes.
+    gaps_s
+        The least time between two commands, where the connector knows one.
+    taking_surplus
+        The batteries whose hold has not been seen to keep them from taking a surplus.
     """
 
     interfaces: Mapping[str, str] = field(default_factory=dict)
     others: str = "power"
     preview: Mapping[str, str] | None = None
+    gaps_s: Mapping[str, float] = field(default_factory=dict)
+    taking_surplus: Collection[str] = ()
 
 
 class ConnectedSite(LiveSite):
@@ -60,7 +66,14 @@ class ConnectedSite(LiveSite):
             return
         self._has_news |= reach != self._applied_reach
         self._applied_schedule, self._applied_reach = schedule, reach
-        settings = device_settings(listed)
+        settings = {
+            name: replace(
+                own,
+                command_gap_s=own.command_gap_s or reach.gaps_s.get(name, 0.0),
+                can_hold_surplus=name not in reach.taking_surplus,
+            )
+            for name, own in device_settings(listed).items()
+        }
         super().set_schedule(schedule, listed)
         self.controller.configure(_limited(settings, reach.interfaces, reach.others))
         if reach.preview is None:

@@ -1,6 +1,7 @@
 """Set-points and reports of devices over HTTP: the paths are MQTT's topics without their prefix."""
 
 import hmac
+import re
 from datetime import UTC, datetime
 from typing import Final
 
@@ -18,6 +19,9 @@ from veilgrid.node.health import PlainHandler
 
 _BODY_MAX: Final = 1_000_000
 _REPORTS: Final = ("energy/set", "forecast/set")
+_TARIFF_PATH: Final = re.compile(r"/sites/[^/]+/tariff/(?:grid|feedin)")
+_NO_RATES: Final = "[]"
+"""The tariff while no plan holds. After an error at its start, evcc would never ask again."""
 
 
 def device_handler(agent: DeviceAgent, token: str) -> type[PlainHandler]:
@@ -53,10 +57,14 @@ def device_handler(agent: DeviceAgent, token: str) -> type[PlainHandler]:
 
 def _get_topic(agent: DeviceAgent, path: str) -> tuple[int, str]:
     devices, now = agent.schedules(), datetime.now(UTC)
+    if _TARIFF_PATH.fullmatch(path) and not agent.signals():
+        return 200, _NO_RATES
     for site in agent.signals():
         name = path.removeprefix(f"/sites/{site.label}/")
         if name in SIGNALS:
             payload = signal_payloads(site, now).get(name)
+            if payload is None and _TARIFF_PATH.fullmatch(path):
+                return 200, _NO_RATES
             return (503, "no plan holds at present") if payload is None else (200, payload)
     for schedule in [
         schedule for schedule in with_aliases(devices) if path.startswith(f"/{schedule.label}/")

@@ -82,6 +82,7 @@ RULE_COLUMNS = (
     "live_control",
     "deadband_mw",
     "writes_per_day",
+    "command_gap_minutes",
     "min_on_minutes",
     "min_off_minutes",
     "step_mw",

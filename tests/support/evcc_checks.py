@@ -1,0 +1,148 @@
+"""What the connector and its mock assume of evcc, checked with the real one; see `real_evcc`."""
+
+import contextlib
+import time
+from collections.abc import Callable
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from tests.support.connected_home import create_member, settings_of
+from tests.support.evcc_hour import CAR
+from tests.support.evcc_site import (
+    BATTERY_KW,
+    BATTERY_KWH,
+    MODES,
+    SimulatedHome,
+    ask,
+    running_evcc,
+    wait_for,
+)
+from veilgrid.home.add_device import add_device
+from veilgrid.home.connectors.evcc import EvccClient, EvccSession
+from veilgrid.home.connectors.member_devices import SetupRequest
+from veilgrid.home.connectors.session import Order
+from veilgrid.home.connectors.setup import connect_evcc
+from veilgrid.home.connectors.upkeep import Upkeep
+from veilgrid.home.devices.wishes import Departure, Wishes, save_wishes
+
+
+class Trial:
+    def __init__(self, member: Path, home: SimulatedHome, url: str) -> None:
+        self.settings, self.home, self.url = settings_of(member), home, url
+        request = SetupRequest(url=url, battery_kw=BATTERY_KW, is_controlling=True)
+        self.connection = connect_evcc(self.settings, request).connection
+        self.session = EvccSession(self.connection, self.settings)
+        self.upkeep, self.orders, self.values = Upkeep(self.connection.devices, 20.0), {}, {}
+
+    def until(self, description: str, condition: Callable[[], object]) -> None:
+        def step() -> object:
+            self.values = self.session.read(time.time())
+            self.upkeep.command(self.session, self.orders, self.values, time.time())
+            return condition()
+
+        wait_for(description, step, 150)
+
+    def says(self, text: str) -> bool:
+        return any(text in str(problem) for problem in self.session.problems)
+
+    def wish(self, **wishes: dict) -> None:
+        save_wishes(self.settings, {"home-2": Wishes(**wishes)})
+
+    def check_modes(self) -> None:
+        home = self.home
+        answers = [ask(self.url, f"batterymode/{mode}", "POST") for mode in MODES.values()]
+        assert [*answers, ask(self.url, "batterymode", "DELETE")] == [*MODES, 0]
+        self.until("the capacity is read", lambda: self.values)
+        assert EvccClient(self.connection).state().capacity_kwh == BATTERY_KWH
+        self.orders = {"battery": Order("charge", -BATTERY_KW)}
+        self.until("the battery charges", lambda: self.values["battery", "kw"] == -BATTERY_KW)
+        home.pv_kw = 1.8
+        self.until("there is a surplus", lambda: self.values["solar", "kw"] == 1.8)
+        self.orders = {"battery": Order("hold")}
+        self.until(
+            "holdcharge is asked for, and a battery without it is not left charging",
+            lambda: ask(self.url, "state")["batteryModeExternal"] == "holdcharge",
+        )
+        assert home.mode == "normal"
+        self.orders = {}
+
+    def check_failed_meters(self) -> None:
+        for meter, key in (("pv", ("solar", "kw")), ("battery", ("battery", "kw"))):
+            self.home.broken = {meter}
+            self.until(
+                f"a failed {meter} meter has no value", lambda key=key: key not in self.values
+            )
+        self.home.broken = {"grid"}
+        self.until("a failed grid meter is reported", lambda: self.says("of the grid meter"))
+        assert ("", "grid_kw") not in self.values
+        self.home.broken, self.home.pv_kw = set(), 0.0
+        self.until("the meters are back", lambda: not self.session.problems)
+
+    def check_energy_plan(self) -> None:
+        ask(self.url, "loadpoints/1/mode/off", "POST")
+        self.home.is_plugged = True
+        self.until("the car has arrived", lambda: self.values["car", "plugged_in"])
+        self.wish(charge_until_s={"car": time.time() + 3600})
+        self.until("the mode Off is reported", lambda: self.says("mode in evcc is Off"))
+        ask(self.url, "loadpoints/1/mode/pv", "POST")
+        self.until("the car charges now", lambda: self.home.car_kw > 10)
+
+    def check_vehicle_plan(self) -> None:
+        def plan() -> dict | None:
+            return ask(self.url, "state")["vehicles"]["blue"].get("plan")
+
+        self.home.is_plugged = True
+        self.until("the car has arrived", lambda: self.values["car", "plugged_in"])
+        self.wish(departures={"car": Departure(10.0, time.time() + 36_000, time.time())})
+        self.until("a target becomes a plan in percent", plan)
+        assert plan()["soc"] == 60
+        ask(self.url, "loadpoints/1/limitsoc/45", "POST")
+        seen_s = time.time() + 20
+        self.until("the owner's limit has been read", lambda: time.time() > seen_s)
+        self.wish(charge_until_s={"car": time.time() + 3600})
+        self.until("the vehicle charges now", lambda: self.home.car_kw > 10)
+        assert plan()["soc"] == 45
+        self.wish(departures={"car": Departure(0.0, time.time() + 3600, time.time())})
+        self.until("a target of zero deletes the plan", lambda: not plan())
+
+    def check_weather(self) -> None:
+        weather = self.session.weather()
+        assert [span.value for span in weather.solar_kw][:1] == [pytest.approx(1.0, abs=0.5)]
+        assert {span.value for span in weather.outdoor_c} == {-3.0, 2.0}
+        print("the forecasts are read:", weather.solar_kw[:5], len(weather.solar_kw))
+
+
+def hourly_rates(*values: float) -> list[dict]:
+    def text(hour: int) -> str:
+        return datetime.fromtimestamp((time.time() // 3600 + hour) * 3600, UTC).isoformat()
+
+    return [{"start": text(n), "end": text(n + 1), "value": v} for n, v in enumerate(values, 1)]
+
+
+def check_all(program: Path, folder: Path) -> None:
+    member = create_member(folder)
+    add_device(settings_of(member).owner_folder, CAR)
+    with (
+        contextlib.closing(SimulatedHome()) as home,
+        running_evcc(program, folder / "plain", home) as url,
+        contextlib.closing((trial := Trial(member, home, url)).session),
+    ):
+        home.rates = {"grid": hourly_rates(0.3), "solar": hourly_rates(1000, 2000, 0)}
+        home.rates["temperature"] = hourly_rates(-3, 2)
+        trial.until("a tariff that began empty is read", lambda: ask(url, "tariff/grid")["rates"])
+        trial.check_modes()
+        trial.check_weather()
+        trial.check_failed_meters()
+        trial.check_energy_plan()
+    trial.wish()
+    with contextlib.closing(SimulatedHome()) as home:
+        home.rates["grid"] = None
+        with (
+            running_evcc(program, folder / "vehicle", home, has_vehicle=True) as url,
+            contextlib.closing((trial := Trial(member, home, url)).session),
+        ):
+            home.rates["grid"] = hourly_rates(0.3)
+            trial.check_vehicle_plan()
+            assert trial.says("grid tariff failed when it started")
