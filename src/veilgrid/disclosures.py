@@ -210,7 +210,7 @@ OPENED_BY: Final[Mapping[str, tuple[Disclosure, ...]]] = {
     ),
     "day": (INPUT_CHECKS, DAY_SUMS),
     "envelope": (INPUT_CHECKS, ERROR_SPREAD, ENVELOPES),
-    "live": (INPUT_CHECKS, SIGNAL, SHORTFALL),
+    "live": (INPUT_CHECKS, SIGNAL, SHORTFALL, SAMPLE),
     "audit": (INPUT_CHECKS, RELIABILITY),
     "firm": (INPUT_CHECKS, FIRM_FLEXIBILITY),
     "delivery": (INPUT_CHECKS, DELIVERY),

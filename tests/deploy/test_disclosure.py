@@ -97,7 +97,6 @@ def test_no_code_of_a_community_goes_around_the_guard() -> None:
                     others[path.stem, name.rpartition(".")[2]] += 1
     assert opening_count > 40, "the pattern still finds the openings"
     assert others == {
-        ("secure_signal", "Round"): 1,  # the members' weights, which follow from participation
         ("secure_reliability", "Round"): 1,  # the sampled slots
         ("party", "Round"): 1,  # failure rates, which follow from participation
         ("held", "Round"): 1,  # commitments to the seeds of pads
@@ -243,10 +242,14 @@ def test_two_worlds_show_an_opening_under_a_false_label(opened, monkeypatch) -> 
 
 @pytest.mark.parametrize("cause", ["silent", "out of range"])
 def test_a_signal_that_forgets_its_quorum_is_not_opened(opened, monkeypatch, cause: str) -> None:
-    def careless_signal(mpc, query, *rest):
-        return secure_signal.compute_signal(mpc, dataclasses.replace(query, needed=1), *rest)
+    choose = live_slot.LiveSlot._choose
 
-    monkeypatch.setattr(live_slot, "compute_signal", careless_signal)
+    def careless_choice(slot, *rest):
+        query = dataclasses.replace(slot._terms.query, needed=1)
+        slot._terms = dataclasses.replace(slot._terms, query=query)
+        return choose(slot, *rest)
+
+    monkeypatch.setattr(live_slot.LiveSlot, "_choose", careless_choice)
     services = live_services(NAMES[:3], 3)
     if cause == "silent":
         services.inputs["ben"].offer = None

@@ -137,7 +137,7 @@ def test_a_party_without_the_operators_readings_applies_the_same_classes(left_ou
     street.audit(street.metered_kw() | {"ben": 40.0})
     street.run(2 * street.deployment.timeout_s)
     for party in street.parties:
-        record = street.machines[party].services["sums"].sums._reliability
+        record = street.machines[party].services["sums"]._reliability
         assert list(record.forecasts(1)) == ["ben"], party
 
 
@@ -166,8 +166,7 @@ def test_a_day_has_no_second_result_when_the_quorum_changes() -> None:
     assert {result.rejected for result in street.results} == {("ben",)}
 
 
-def test_a_liar_cannot_hide_offers_from_other_parties_than_those_of_their_slot() -> None:
-    """Only two parties can read each offer. That serves its slot, but not every other attempt."""
+def test_offers_that_only_two_parties_can_read_do_not_count_and_fail_the_comparison() -> None:
     street = Street()
     street.inputs["emil"].offer = offer_mw(-15.0, 0.0)
     site = street.machines["emil"].services["sums"].sums
@@ -176,7 +175,7 @@ def test_a_liar_cannot_hide_offers_from_other_parties_than_those_of_their_slot()
         standby = (round(street.noon_s / PERIOD_S) + index) % 4
         site._encryption_keys = [keys[k] if (k - standby) % 4 > 1 else wrong for k in range(4)]
         street.run_slots(index, 1)
-    assert len(street.inputs["emil"].signals) == 8, "each offer has counted"
+    assert not street.inputs["emil"].signals, "no offer has counted"
     street.audit(street.metered_kw())
     assert {result.rejected for result in street.results} == {("emil",)}
 

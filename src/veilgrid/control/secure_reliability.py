@@ -52,22 +52,23 @@ class SlotOffers(NamedTuple):
     late: Mailbox
 
 
-def compare_day(
+class DaySamples(NamedTuple):
+    """The offers of each member with readings, by slot, and the digest of all that is compared."""
+
+    offers: dict[str, list[tuple[int, Shares]]]
+    unreadable: set[str]
+    positions: dict[int, int]
+    digest: bytes
+
+
+def agree_on_samples(
     mpc: Engine,
     query: AuditQuery,
     references: Mailbox,
     own_positions: Mapping[int, int],
     offers_of: Callable[[int], SlotOffers],
-    lock: Callable[[bytes], None],
-) -> MpcCoroutine[dict[str, Behaviour] | None]:
-    """Return the class of each member with readings and enough samples, or None as `classify` does.
-
-    ``own_positions`` has the slots of the day that this party has kept. ``lock`` must raise if the
-    party has ever locked this day with another digest, so that a day answers one question only.
-
-    A member is invalid if one of its offers is out of range or unreadable. Each seed has an honest
-    holder, so only the member can cause the latter, and it would otherwise choose its own samples.
-    """
+) -> MpcCoroutine[DaySamples]:
+    """Agree on a day's samples; ``own_positions`` has the slots that this party has kept."""
     agreed = yield from agree_on_submissions(mpc, references, sorted(references.clients), {})
     members = [name for name in query.members if READINGS + name in agreed]
     positions = yield from _agree_on_positions(mpc, len(query.intervals), own_positions)
@@ -86,10 +87,20 @@ def compare_day(
             for name in found:
                 samples[name].append((slot, input_shares(mpc, mailbox, name, bound)[elements]))
             missing = [name for name in missing if name not in found]
-    yield from mpc.verify_and_agree()
-    lock(transcript.digest())
-    yield from mpc.check_same_public(transcript.digest())  # After this, all parties have locked.
-    members = [n for n in members if n not in unreadable and len(samples[n]) >= SAMPLE_COUNT_MIN]
+    return DaySamples(samples, unreadable, positions, transcript.digest())
+
+
+def compare_day(
+    mpc: Engine, query: AuditQuery, references: Mailbox, day: DaySamples
+) -> MpcCoroutine[dict[str, Behaviour] | None]:
+    """Return the class of each member with readings and enough samples, or None as `classify` does.
+
+    A member is invalid if one of its offers is out of range or unreadable. Each seed has an honest
+    holder, so only the member can cause the latter, and it would otherwise choose its own samples.
+    """
+    samples, unreadable, positions, _ = day
+    bound = 2 * GROUP_MAX * query.input_bound
+    members = [n for n in samples if n not in unreadable and len(samples[n]) >= SAMPLE_COUNT_MIN]
     vectors = {name: concatenate(offer for _, offer in samples[name]) for name in members}
     for name in members:
         vectors[READINGS + name] = input_shares(mpc, references, READINGS + name, bound)

@@ -6,7 +6,7 @@ and the noise stay secret. A coin then decides whether the offers are kept for t
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
@@ -27,9 +27,8 @@ from veilgrid.control.signal import (
 from veilgrid.control.sums import bisect_path
 from veilgrid.grid.network import Integers
 from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Shares, concatenate
-from veilgrid.mpc.inputs.agreement import agree_on_submissions
-from veilgrid.mpc.noise import discrete_gaussian
-from veilgrid.mpc.rounds import Round
+from veilgrid.mpc.field.fields import UInt64Array
+from veilgrid.mpc.noise import SAMPLE_BITS, bits_from_seeds, gaussian_from_bits, uniform_from_bits
 from veilgrid.sealed.iteration.inputs import expand_inputs
 
 SUBSTATION: Final = "the substation"
@@ -45,6 +44,8 @@ _SCALE: Final = INPUT_SCALE * FADE_S
 """Fixed-point units in one MW of a weighted sum."""
 
 _DITHER_BITS: Final = 10
+_COIN_BITS: Final = 16
+_RANDOM_BITS: Final = _COIN_BITS + _DITHER_BITS + SAMPLE_BITS
 _SHORTFALL_BITS: Final = 42
 
 
@@ -87,21 +88,24 @@ class SignalQuery:
     band: Band = NO_BAND
 
 
-class GroupHistory(NamedTuple):
-    """What one party knows from before a slot; the parties agree on it first.
+class SignalInputs(NamedTuple):
+    """The inputs of a slot, on which the parties have agreed.
 
     Attributes
     ----------
-    held
-        Each member's last offer.
-    unreliable, forecasts
-        The members that are to count by a forecast, and those forecasts.
+    fresh, held, forecasts
+        This slot's offers, the last offers of the other members with a weight, and the forecasts.
+    weights
+        The weights before this slot.
+    replaced
+        The members that count by a forecast.
     """
 
+    fresh: Mailbox
     held: Mailbox
-    weights: Mapping[str, int]
-    unreliable: Collection[str]
     forecasts: Mailbox
+    weights: Mapping[str, int]
+    replaced: Sequence[str]
 
 
 class SignalResult(NamedTuple):
@@ -113,8 +117,6 @@ class SignalResult(NamedTuple):
         None if there is no quorum.
     member_count
         The number of members that have counted towards the quorum.
-    weights
-        The weights after this slot, or None if they have not changed.
     replaced
         The members that have counted by a forecast. They get the signal if they are ``fresh``.
     shortfall_steps
@@ -125,47 +127,28 @@ class SignalResult(NamedTuple):
     member_count: int
     fresh: Sequence[str] = ()
     rejected: Sequence[str] = ()
-    weights: dict[str, int] | None = None
     replaced: Sequence[str] = ()
     is_sampled: bool = False
     shortfall_steps: int = 0
 
 
 def compute_signal(
-    mpc: Engine,
-    query: SignalQuery,
-    fresh_offers: Mailbox,
-    history: GroupHistory,
-    lock: Callable[[], None],
+    mpc: Engine, query: SignalQuery, inputs: SignalInputs
 ) -> MpcCoroutine[SignalResult]:
-    """Compute one slot, from this party's offers of this slot and of earlier ones.
-
-    ``lock`` must raise if the party has ever locked this slot before. No share is used until all
-    parties have locked.
-    """
+    """Compute one slot. The result, with its noise, is the same whichever parties compute it."""
 
     def independent(names: Collection[str]) -> list[str]:
         return sorted(set(query.independent).intersection(names))
 
-    agreed = yield from agree_on_submissions(mpc, fresh_offers, sorted(fresh_offers.clients), {})
-    if len(independent(agreed)) < query.needed:
-        return SignalResult(None, len(independent(agreed)))
-    lock()
-    members = sorted(query.input_bounds.keys() - {SUBSTATION})
-    weights, unreliable = yield from _agree_on_weights(members, history)
-    replaced = unreliable[: query.replaced_count_max]
-    listening = [name for name in replaced if name in agreed]
-    for name in listening:
-        del agreed[name]
-    vectors = dict(
-        zip(agreed, expand_inputs(mpc, fresh_offers, [*agreed], INPUT_BOUND), strict=True)
-    )
-    if silent := [name for name in weights if name not in agreed]:
-        vectors |= yield from _agreed_elements(mpc, history.held, silent, CURVE_LENGTH)
-    if clients := [FORECAST + n for n in replaced if FORECAST + n in history.forecasts.clients]:
-        vectors |= yield from _agreed_elements(
-            mpc, history.forecasts, clients, query.forecast_index
-        )
+    def expand(mailbox: Mailbox, names: Sequence[str]) -> Iterator[tuple[str, Shares]]:
+        return zip(names, expand_inputs(mpc, mailbox, names, INPUT_BOUND), strict=True)
+
+    replaced = inputs.replaced
+    listening = [name for name in replaced if name in inputs.fresh.received]
+    vectors = dict(expand(inputs.fresh, [n for n in inputs.fresh.received if n not in replaced]))
+    agreed = set(vectors)
+    for mailbox, index in ((inputs.held, CURVE_LENGTH), (inputs.forecasts, query.forecast_index)):
+        vectors |= {name: vector[index] for name, vector in expand(mailbox, [*mailbox.received])}
     rejected = yield from _find_invalid(mpc, vectors, query.input_bounds)
     for name in rejected:
         del vectors[name]
@@ -173,11 +156,11 @@ def compute_signal(
     fresh = [name for name in vectors if name in agreed]
     mpc.narrow_group(fresh)
     if len(independent(fresh)) < query.needed:
-        return SignalResult(None, len(independent(fresh)), fresh, rejected, None, replaced)
-    weights = next_weights(weights, fresh, query.period_s)
+        return SignalResult(None, len(independent(fresh)), fresh, rejected, replaced)
+    weights = next_weights(inputs.weights, fresh, query.period_s)
     count = established_count(weights, independent(fresh))
     if count < query.needed:
-        return SignalResult(None, count, fresh, rejected, weights, replaced)
+        return SignalResult(None, count, fresh, rejected, replaced)
     by_weight = defaultdict[int, list[Shares]](list)
     for name, shares in vectors.items():
         weight = weights.get(name.removeprefix(FORECAST), 0)
@@ -195,12 +178,18 @@ def compute_signal(
         curve = curve + total[:CURVE_LENGTH] * weight
         if substation is not None:
             curve = curve - total[CURVE_LENGTH] * round(query.share * weight)
-    noise = yield from _draw_noise(mpc, query.noise_step * _SCALE)
-    position = yield from _open_position(mpc, curve + noise, query)
-    shortfall_steps = yield from _open_shortfall(mpc, curve + noise, position, query)
-    is_sampled = (yield from mpc.coin()) % 2**32 < query.sample_probability * 2**32
+    # The session names the community's parties and the slot.
+    bits = bits_from_seeds(mpc, inputs[:3], inputs.fresh.session, _RANDOM_BITS)
+    curve = curve + (yield from _draw_noise(mpc, bits[_COIN_BITS:], query.noise_step * _SCALE))
+    position = yield from _open_position(mpc, curve, query)
+    shortfall_steps = yield from _open_shortfall(mpc, curve, position, query)
+    is_sampled = False
+    if query.sample_probability:
+        coin = yield from uniform_from_bits(mpc, bits[:_COIN_BITS])
+        (value,) = yield from mpc.open(coin, disclosures.SAMPLE)
+        is_sampled = value < query.sample_probability * 2**_COIN_BITS
     return SignalResult(
-        position, count, fresh + listening, rejected, weights, replaced, is_sampled, shortfall_steps
+        position, count, fresh + listening, rejected, replaced, is_sampled, shortfall_steps
     )
 
 
@@ -221,25 +210,15 @@ def _open_shortfall(
     return count
 
 
-def _draw_noise(mpc: Engine, step: float) -> MpcCoroutine[Shares]:
+def _draw_noise(mpc: Engine, bits: UInt64Array, step: float) -> MpcCoroutine[Shares]:
     """Return a whole number of Gaussian steps, plus a uniform dither of up to half a step.
 
     Without the dither, the position would reveal the sum modulo the step.
     """
-    steps = yield from discrete_gaussian(mpc, 1, float(NOISE_STEPS))
-    bits = yield from mpc.random_bits(_DITHER_BITS)
-    dither = bits.weighted_sum([2**k for k in range(_DITHER_BITS)]) - 2 ** (_DITHER_BITS - 1)
+    steps = yield from gaussian_from_bits(mpc, bits[_DITHER_BITS:], float(NOISE_STEPS))
+    dither = (yield from uniform_from_bits(mpc, bits[:_DITHER_BITS])) - 2 ** (_DITHER_BITS - 1)
     noise: Shares = (steps * 2**_DITHER_BITS + dither) * round(step / 2**_DITHER_BITS)
     return noise
-
-
-def _agreed_elements(
-    mpc: Engine, mailbox: Mailbox, names: Sequence[str], index: int
-) -> MpcCoroutine[dict[str, Shares]]:
-    """Return one element of each of the earlier inputs on which the parties agree."""
-    agreed = list((yield from agree_on_submissions(mpc, mailbox, names, {})))
-    vectors = expand_inputs(mpc, mailbox, agreed, INPUT_BOUND)
-    return {name: vector[index] for name, vector in zip(agreed, vectors, strict=True)}
 
 
 def _find_invalid(
@@ -269,22 +248,6 @@ def _find_invalid(
     counts = {name: len(pairs[len(vector)]) for name, vector in vectors.items()}
     slacks = values[upper] - values[lower]
     return (yield from find_violations(mpc, slacks, counts, max(bounds.values())))
-
-
-def _agree_on_weights(
-    members: Sequence[str], history: GroupHistory
-) -> MpcCoroutine[tuple[dict[str, int], list[str]]]:
-    """Return the median of the parties' weights, and the members that most find unreliable.
-
-    The median lies between the values of honest parties. This also restores the weights of a party
-    that has restarted or missed some offers.
-    """
-    own = [history.weights.get(name, 0) for name in members]
-    own += [name in history.unreliable for name in members]
-    incoming = yield Round(np.array(own, np.uint64), label="weights")
-    median = np.sort([message.shared for message in incoming], axis=0)[len(incoming) // 2]
-    rows = list(zip(members, *median.reshape(2, -1).tolist(), strict=True))
-    return {name: weight for name, weight, _ in rows if weight}, [row[0] for row in rows if row[2]]
 
 
 def _open_position(mpc: Engine, curve: Shares, query: SignalQuery) -> MpcCoroutine[float]:

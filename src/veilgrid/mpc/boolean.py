@@ -14,7 +14,7 @@ wrap-arounds. A comparison may ignore the lowest ``dropped_bits`` of each summan
 but makes it inexact near zero.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
 from typing import Final
@@ -28,7 +28,7 @@ from veilgrid.mpc.field import binary
 from veilgrid.mpc.field.fields import PRIME, PRIME_FIELD, UInt64Array, encode, encode_words
 from veilgrid.mpc.field.lagrange import key_sets
 from veilgrid.mpc.interface import Arithmetic, multiply_pairwise
-from veilgrid.mpc.prss import Stream
+from veilgrid.mpc.prss import Members, Stream
 from veilgrid.mpc.rounds import MpcCoroutine, run_concurrently
 from veilgrid.mpc.shares import Shares, concatenate
 
@@ -689,13 +689,25 @@ def compare_random_with_thresholds(
     (sample, threshold) flattened
         1 where the secret sample, which has ``bits`` bits, is below the threshold, else 0.
     """
+    source = engine.source
+    word_count = (bits * count + 63) // 64
+    known = {members: source.next_set_words(members, word_count) for members in source.sets}
+    samples = share_xor_of_bits(engine, known, bits * count).reshape(bits, count, 3)
+    return (yield from compare_with_thresholds(engine, samples, thresholds))
+
+
+def compare_with_thresholds(
+    engine: Arithmetic, numbers: UInt64Array, thresholds: Sequence[int]
+) -> MpcCoroutine[Shares]:
+    """Compare numbers (bit, number, 3) from `share_xor_of_bits` with all public thresholds."""
+    bits, count, _ = numbers.shape
     width = (len(thresholds) + 63) // 64
     limits = np.zeros((bits, width), np.uint64)
     for index, limit in enumerate(thresholds):
         for bit in range(bits):
             if limit >> bit & 1:
                 limits[bit, index // 64] |= np.uint64(1 << (index % 64))
-    samples = _repeated_random_bits(engine, bits * count, width).reshape(bits, count * width, 3)
+    samples = np.repeat(numbers, width, axis=1)
     public = np.zeros_like(samples)
     public[..., 0] = np.tile(limits, count)
     inverted = samples ^ _ones(samples)
@@ -709,15 +721,16 @@ def compare_random_with_thresholds(
     )
 
 
-def _repeated_random_bits(engine: Arithmetic, count: int, width: int) -> UInt64Array:
-    """Return shares of random bits, each repeated over ``width`` words: (bit, word, 3)."""
-    source = engine.source
-    total = np.zeros((count, width, 3), np.uint64)
-    for members in source.sets:
-        random_words = source.next_set_words(members, (count + 63) // 64)
-        bits = (
-            random_words[np.arange(count) // 64] >> (np.arange(count) % 64).astype(np.uint64)
-        ) & 1
-        words = np.repeat((np.uint64(0) - bits.astype(np.uint64))[:, np.newaxis], width, axis=1)
-        total ^= source.share_known_bits(members, words)
+def share_xor_of_bits(
+    engine: Arithmetic, known: Mapping[Members, UInt64Array], count: int
+) -> UInt64Array:
+    """Return shares (bit, 1, 3) of the XOR of the packed bits that each set of parties knows.
+
+    Each bit fills a whole word.
+    """
+    total = np.zeros((count, 1, 3), np.uint64)
+    for members, words in known.items():
+        bits = (words[np.arange(count) // 64] >> (np.arange(count) % 64).astype(np.uint64)) & 1
+        filled = (np.uint64(0) - bits.astype(np.uint64))[:, np.newaxis]
+        total ^= engine.source.share_known_bits(members, filled)
     return total

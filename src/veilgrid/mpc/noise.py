@@ -5,13 +5,30 @@ cumulative distribution function, and the number of thresholds that it exceeds d
 No party contributes noise of its own, so there is no noise share to falsify.
 """
 
+import hashlib
+from collections.abc import Sequence
 from decimal import Context, Decimal
 from functools import cache
 
+import numpy as np
+
 from veilgrid.errors import Finding, InputError
+from veilgrid.mpc.boolean import (
+    bits_to_numbers,
+    compare_with_thresholds,
+    generate_dabits,
+    share_xor_of_bits,
+)
 from veilgrid.mpc.comparison import Mpc
+from veilgrid.mpc.engine import Engine
+from veilgrid.mpc.field.fields import UInt64Array
+from veilgrid.mpc.field.lagrange import key_sets
+from veilgrid.mpc.inputs.client import Mailbox
+from veilgrid.mpc.prss import Members, Stream
 from veilgrid.mpc.rounds import MpcCoroutine
 from veilgrid.mpc.shares import Shares
+
+_DOMAIN = b"veilgrid noise from seeds 1"
 
 SAMPLE_BITS = 62
 """Each probability is rounded to a multiple of 2**-62."""
@@ -68,6 +85,42 @@ def discrete_gaussian(mpc: Mpc, count: int, sigma: float) -> MpcCoroutine[Shares
     below = yield from mpc.compare_random_with_thresholds(thresholds, SAMPLE_BITS, count)
     exceeded_count = -below.sum(len(thresholds)) + len(thresholds)
     return (exceeded_count + lowest).with_bound(-lowest)
+
+
+def bits_from_seeds(
+    mpc: Engine, mailboxes: Sequence[Mailbox], label: bytes, count: int
+) -> UInt64Array:
+    """Return shares (bit, 1, 3) of secret random bits that follow from the clients' seeds.
+
+    Whichever parties compute on these submissions get the same bits, so a computation with noise
+    can be repeated. Corrupt parties lack one seed of each honest client, so the bits are secret
+    if there is one. ``label`` must be unique to the computation, as a submission may be reused.
+    """
+    first = mailboxes[0]
+    inputs = [own for mailbox in mailboxes for _, own in sorted(mailbox.received.items())]
+    known: dict[Members, UInt64Array] = {}
+    for members in (own for own in key_sets(first.n, first.degree) if first.party in own):
+        seeds = b"".join(own.seeds[members] for own in inputs)
+        key = hashlib.sha256(_DOMAIN + hashlib.sha256(label).digest() + seeds).digest()
+        # If a party is on standby, the holders may be more than a set of the computing parties.
+        holders = first.holders(members)[: mpc.n - mpc.degree]
+        words = Stream(key, _DOMAIN).words((count + 63) // 64)
+        known[holders] = known.get(holders, np.uint64(0)) ^ words
+    return share_xor_of_bits(mpc, known, count)
+
+
+def gaussian_from_bits(mpc: Engine, bits: UInt64Array, sigma: float) -> MpcCoroutine[Shares]:
+    """Return one sample of the discrete Gaussian, given `SAMPLE_BITS` of `bits_from_seeds`."""
+    lowest, thresholds = gaussian_thresholds(sigma)
+    below = yield from compare_with_thresholds(mpc, bits, thresholds)
+    return (len(thresholds) + lowest - below.sum(len(thresholds))).with_bound(-lowest)
+
+
+def uniform_from_bits(mpc: Engine, bits: UInt64Array) -> MpcCoroutine[Shares]:
+    """Return the number whose binary digits are some of `bits_from_seeds`."""
+    dabits = yield from generate_dabits(mpc, len(bits), 1)
+    digits = yield from bits_to_numbers(mpc, bits, 1, dabits)
+    return digits.weighted_sum([2**k for k in range(len(bits))])
 
 
 def coarsen(mpc: Mpc, x: Shares, factor: int, shift: int) -> MpcCoroutine[Shares]:

@@ -20,7 +20,8 @@ from veilgrid.community.rules_upgrade import RulesUpgrade
 from veilgrid.community.settings import Settings
 from veilgrid.community.status import ServiceStatus
 from veilgrid.community.sums.operator_audit import ReadMeters
-from veilgrid.community.sums.services import PartySumService, SumWatchService
+from veilgrid.community.sums.party_sums import PartySums
+from veilgrid.community.sums.services import SumWatchService
 from veilgrid.home.controller import Controller
 from veilgrid.home.services.bill_site import SiteBilling
 from veilgrid.home.services.site_flexibility import SiteFlexibilityService
@@ -72,7 +73,7 @@ def party_machine(context: Context, idle_s: float = 1.0) -> ProcessMachine:
     """Return the machine of a party, which replicates the log and computes on shares."""
     services = {
         **common_services(context),
-        "sums": PartySumService(context),
+        "sums": PartySums(context),
         "bills": PartyBilling(context),
         "flexibility": PartyFlexibility(context),
     }

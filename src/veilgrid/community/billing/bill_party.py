@@ -6,7 +6,6 @@ attempt, and a party hands out seeds only for that one.
 
 import hashlib
 import logging
-from collections import deque
 from collections.abc import Iterator, Set
 from functools import partial
 from typing import Any, Final
@@ -45,23 +44,13 @@ from veilgrid.community.billing.slots import (
 )
 from veilgrid.community.log.records import Close, Report, Topic
 from veilgrid.community.process import Context
+from veilgrid.community.runner import Computation, Prepared, SlotRunner
 from veilgrid.community.state import BILL_ATTEMPTS, BILL_INPUTS, BILL_RESULTS, StateError
 from veilgrid.disclosures import OPENED_BY
 from veilgrid.errors import Finding, RunAborted, VeilgridError
-from veilgrid.machine import (
-    START,
-    Computed,
-    Decide,
-    Effect,
-    Event,
-    NodeId,
-    Received,
-    Send,
-    SetTimer,
-    TimerFired,
-)
-from veilgrid.mpc import Engine, EnrolledClient, Finished, Mailbox, MpcCoroutine, Party, Submission
-from veilgrid.mpc.guard import Guard
+from veilgrid.machine import Computed, Effect, NodeId, Send, TimerFired
+from veilgrid.mpc import Engine, EnrolledClient, Mailbox, MpcCoroutine, Submission
+from veilgrid.mpc.prss import Members
 from veilgrid.signature import derive_decryption_key
 
 _ATTEMPT_PATIENCES: Final = 5
@@ -86,8 +75,10 @@ class PartyBilling(BillingService):
 
     def __init__(self, context: Context) -> None:
         super().__init__(context)
-        self._attempts: dict[BillSlot, dict[int, Party]] = {}
-        self._early: dict[NodeId, deque[BillRound]] = {}
+        self._runner = SlotRunner(
+            self.me, context.signer, context.randomness, context.clock, BillSlot, BillRound
+        )
+        self._inputs: dict[BillSlot, dict[str, BillInput | None]] = {}
         self._opened_s: dict[BillSlot, float] = {}
         self._unclaimed_s: dict[BillSlot, dict[str, float]] = {}
         self._offline_s: dict[BillSlot, dict[str, float]] = {}
@@ -97,10 +88,7 @@ class PartyBilling(BillingService):
 
     def on_event(self, event: TimerFired | Computed) -> list[Effect]:
         """Pass a timer to its attempt."""
-        if not isinstance(event, TimerFired):
-            return []
-        slot, attempt, timer = msgspec.json.decode(event.name, type=tuple[BillSlot, int, str])
-        return self._drive(slot, attempt, TimerFired(timer))
+        return self._runner.on_timer(event.name) if isinstance(event, TimerFired) else []
 
     def _advance(self, periods: list[tuple[Period, list[SlotState]]], now_s: float) -> list[Effect]:
         effects, problems, running = list[Effect](), list[str](), set[BillSlot]()
@@ -118,7 +106,9 @@ class PartyBilling(BillingService):
             except VeilgridError as error:
                 self.wake_at(now_s + _ATTEMPT_PATIENCES * self.patience_s)
                 problems.append(f"the period from {period.label}: {error}")
-        self._attempts = {slot: own for slot, own in self._attempts.items() if slot in running}
+        for slot in self._inputs.keys() - running:
+            del self._inputs[slot]
+            self._runner.close(slot)
         self.status.set_failure("bills", "; ".join(problems))
         return effects
 
@@ -134,9 +124,7 @@ class PartyBilling(BillingService):
                 stored = self._load_input(slot, node)
                 return [Send(sender, stored)] if stored else []
             case BillRound(slot, attempt, inner) if is_party:
-                if attempt in self._attempts.get(slot, ()):
-                    return self._drive(slot, attempt, Received(sender, inner))
-                self._early.setdefault(sender, deque(maxlen=16)).append(message)
+                return self._runner.on_message(sender, slot, attempt, inner)
             case BillRequest(None):
                 slots = (
                     slot for slot, nodes in self._index().items() if self._is_for(sender, nodes)
@@ -221,7 +209,7 @@ class PartyBilling(BillingService):
         header = passed.header
         is_needed = any(
             header in state.headers.values()
-            for slot in self._attempts
+            for slot in self._inputs
             if (state := self.slot_state(slot))
         )
         if not is_needed or header.digest != digest_of(passed.body) or self._ordered(header):
@@ -246,60 +234,38 @@ class PartyBilling(BillingService):
     def _compute(self, state: SlotState, now_s: float) -> list[Effect]:
         """Begin the attempt that the clock names, unless its parties are still computing."""
         slot, job = state.slot, state.job
-        window_s = _ATTEMPT_PATIENCES * self.patience_s
-        attempt, attempts = int(now_s // window_s), self._attempts.setdefault(slot, {})
-        self.wake_at((attempt + 1) * window_s)
-        names = _parties_of(job, attempt)
-        for number, party in list(attempts.items()):
-            is_running = party.state.round > 0 and not party.state.is_over
-            if number == attempt or (is_running and party.parties == names):
-                return []
-            if not is_running and abs(number - attempt) > 1:
-                del attempts[number]
-        inputs = {node: self._ordered(header) for node, header in state.headers.items()}
+        inputs = self._inputs.setdefault(slot, {})
+        for node, header in state.headers.items():
+            inputs[node] = inputs.get(node) or self._ordered(header)
+        computation = Computation(
+            party_keys=dict(zip(job.parties, job.terms.party_keys, strict=True)),
+            degree=job.degree,
+            session=digest_of(("bill", slot)),
+            public=digest_of((job, state.sources)),
+            timeout_s=self.patience_s,
+            window_s=_ATTEMPT_PATIENCES * self.patience_s,
+            disclosures=OPENED_BY["bill"],
+            is_large_enough=partial(_has_enough_connections, job),
+            prepare=partial(self._prepare, state, [*filter(None, inputs.values())]),
+            release=partial(self._release, slot),
+            on_abort=partial(_log.warning, "an attempt at the bill from %s failed: %s", slot.label),
+        )
+        self.wake_at(computation.next_window_s(now_s))
         if lacking := [state.headers[node] for node, stored in inputs.items() if stored is None]:
             others = [party for party in self.directory.parties if party != self.me]
             return [Send(p, BillInputRequest(h.slot, h.node)) for h in lacking for p in others]
-        if self.me not in names:
-            return []
-        attempts[attempt] = Party(
-            self.me,
-            names,
-            job.degree,
-            partial(self._program, state, names, [*filter(None, inputs.values())]),
-            signer=self.context.signer,
-            verify_keys=dict(zip(job.parties, job.terms.party_keys, strict=True)),
-            randomness=self.context.randomness,
-            session=digest_of(("bill", slot, attempt))[:16],
-            public=digest_of((job, state.sources)),
-            timeout_ns=round(self.patience_s * 1e9),
-            guard=Guard(OPENED_BY["bill"], partial(_has_enough_connections, job)),
-        )
-        effects = self._drive(slot, attempt, TimerFired(START))
-        for sender, queue in self._early.items():
-            for early in [m for m in queue if (m.slot, m.attempt) == (slot, attempt)]:
-                effects += self._drive(slot, attempt, Received(sender, early.message))
-        return effects
+        self._runner.open(slot, computation)
+        return self._runner.advance(slot)
 
-    def _drive(self, slot: BillSlot, attempt: int, event: Event) -> list[Effect]:
-        party, effects = self._attempts.get(slot, {}).get(attempt), list[Effect]()
-        for effect in party.handle(event) if party else ():
-            match effect:
-                case Send(to, message):
-                    effects.append(Send(to, BillRound(slot, attempt, message)))
-                case SetTimer(name, delay_ns):
-                    label = msgspec.json.encode((slot, attempt, name)).decode()
-                    effects.append(SetTimer(label, delay_ns))
-                case Decide(Finished() as outcome):
-                    self._vote(bill_topic(slot), outcome.result)
-                case Decide(outcome):
-                    _log.warning("an attempt at the bill from %s failed: %s", slot.label, outcome)
-        return effects
+    def _release(self, slot: BillSlot, digest: bytes) -> list[Effect]:
+        """Vote for a result. Its seeds stay here until the log has decided on it."""
+        self._vote(bill_topic(slot), digest)
+        return []
 
-    def _program(
-        self, state: SlotState, names: tuple[NodeId, ...], inputs: list[BillInput], mpc: Engine
-    ) -> MpcCoroutine[bytes]:
-        """Compute a slot and store the result; return its digest once all parties have done so."""
+    def _prepare(
+        self, state: SlotState, inputs: list[BillInput], mpc: Engine, parties: Members
+    ) -> MpcCoroutine[Prepared]:
+        """Compute a slot's result under pads, and return it to be stored."""
         job = state.job
         authors = {
             c.name: header
@@ -325,14 +291,14 @@ class PartyBilling(BillingService):
 
         def fill(pairs: list[tuple[Submission, InputHeader]]) -> Mailbox:
             mailbox = self._mailbox(state.slot, job, {s.client: h.verify_key for s, h in pairs})
-            mailbox.computing_parties = tuple(job.parties.index(name) + 1 for name in names)
+            mailbox.computing_parties = parties
             for submission, _ in pairs:
                 mailbox.accept(submission)
             return mailbox
 
         # A party whose key is newer than an input cannot read it. A corrupt one could then have
         # the member estimated by denying its own seeds, so that only ends the attempt.
-        keys = {job.terms.party_keys[job.parties.index(name)] for name in names}
+        keys = {job.terms.party_keys[number - 1] for number in parties}
         required = [
             submission.client
             for submission, header in (*offered, *claimed)
@@ -347,7 +313,7 @@ class PartyBilling(BillingService):
             mpc, job.terms, fill(offered), is_enough, required, fill(claimed), powers_kw, supplied
         )
         if not outputs:
-            return NO_RESULT
+            return Prepared(NO_RESULT, lock=None)
         members = [member.name for member in job.terms.members]
         bill = SlotBill(
             slot=state.slot,
@@ -359,13 +325,14 @@ class PartyBilling(BillingService):
             notes=next((i.body.notes for i in inputs if i.header.node == job.operator), {}),
         )
         digest, held = digest_of(bill), _HeldBill(bill, dict(zip(members, seeds, strict=True)))
+        return Prepared(digest, partial(self._store, held, digest))
+
+    def _store(self, held: _HeldBill, digest: bytes) -> None:
         try:
-            self.context.state.save(BILL_ATTEMPTS, held, _attempt_key(state.slot, digest))
+            self.context.state.save(BILL_ATTEMPTS, held, _attempt_key(held.bill.slot, digest))
         except StateError as error:
             self.status.set_failure("bills", str(error))
             raise RunAborted(str(error)) from None
-        yield from mpc.check_same_public(digest)
-        return digest
 
     def _settle(self, state: SlotState) -> None:
         """Keep the attempt on which the log has decided, and delete the seeds of all others."""
@@ -419,13 +386,6 @@ def _has_enough_connections(job: BillJob, group: Set[str]) -> bool:
     terms = job.terms
     members = {terms.members[c.member].name for c in terms.connections() if c.name in group}
     return is_group_large_enough(job, members)
-
-
-def _parties_of(job: BillJob, attempt: int) -> tuple[NodeId, ...]:
-    """Return the parties of an attempt. With 2t + 2 parties, each is on standby in turn."""
-    count = len(job.parties)
-    standby = attempt % count if count > 2 * job.degree + 1 else None
-    return tuple(party for index, party in enumerate(job.parties) if index != standby)
 
 
 def _nodes_of(held: _HeldBill) -> set[str]:

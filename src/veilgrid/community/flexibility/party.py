@@ -15,20 +15,19 @@ from veilgrid.community.flexibility.slots import (
     flexibility_terms,
 )
 from veilgrid.community.log.records import Report
-from veilgrid.community.process import Context, Service
-from veilgrid.community.sums.attempts import PartyContext, parse_timer
+from veilgrid.community.process import Context
+from veilgrid.community.sums.attempts import PartyContext
 from veilgrid.community.sums.messages import (
-    AttemptMessage,
     FlexibilityMessage,
     Slot,
     SlotInput,
     SlotResult,
 )
+from veilgrid.community.sums.party_slots import PartySlots
 from veilgrid.community.sums.plan_slot import PlanSlot
-from veilgrid.community.sums.schedule import Schedule
 from veilgrid.control.flexibility.availability import RATE_SCALE, Availability
 from veilgrid.diagnostics import format_names
-from veilgrid.machine import Computed, Effect, NodeId, Received, Send, TimerFired
+from veilgrid.machine import Effect, NodeId, Send
 from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Submission
 from veilgrid.mpc.field.fields import UInt64Array
 from veilgrid.mpc.inputs.batch import ProgressCallback, no_progress, receive_batch
@@ -36,7 +35,6 @@ from veilgrid.mpc.inputs.bit_proofs import ProofShape
 from veilgrid.mpc.inputs.layout import Integers, Layout
 from veilgrid.mpc.rounds import Round
 from veilgrid.sealed.iteration.inputs import input_shares
-from veilgrid.signature import derive_decryption_key
 
 _INTAKE_S: Final = 20.0
 """Once a quorum of inputs has arrived, the parties wait this long for the rest."""
@@ -72,7 +70,7 @@ class _AgreedInputs:
 
 
 class _FlexibilitySlot(PlanSlot):
-    """A slot that draws no noise, so it may be repeated on its locked inputs as a plan's may."""
+    """A statement of firm flexibility, or the record of a request."""
 
     def __init__(
         self, context: PartyContext, slot: Slot, terms: FlexibilityTerms, rates: list[int]
@@ -109,65 +107,38 @@ class _FlexibilitySlot(PlanSlot):
         rejected = [name for name, flag in batch.flags.items() if flag == "invalid"]
         return {"counted": batch.clients, "rejected": rejected, "values": values}
 
-    def _on_finished(self, outcome: dict[str, Any]) -> list[Effect]:
+    def _release(self, outcome: dict[str, Any]) -> list[Effect]:
         context, count = self._context, self._count(outcome["counted"])
         values, rejected = tuple(outcome["values"]), tuple(outcome["rejected"])
         self.result = result = SlotResult(self._slot, count, self.terms.needed, values, rejected)
         self.member_count = len(outcome["counted"])
         self.on_report(context.me, None)
-        others = [party for party in context.schedule.parties if party != context.me]
-        return [Send(node, result) for node in (context.operator, *others)]
+        return [Send(context.operator, result), *context.to_parties(result)]
 
 
-class PartyFlexibility(Service):
+class PartyFlexibility(PartySlots[_FlexibilitySlot]):
     """Runs the slots of flexibility, and sees in the live signal's messages who is available."""
 
     messages = FlexibilityMessage | SlotInput | SlotResult
 
     def __init__(self, context: Context) -> None:
-        self._context, self._availability = context, Availability()
-        self._slots: dict[Slot, _FlexibilitySlot] = {}
+        super().__init__(context)
+        self._availability = Availability()
         self._fresh: dict[int, set[str]] = {}
         self._signalled: set[int] = set()
-        self._reports = PartyReports(context)
-
-    def due_s(self) -> float:
-        """Return the time of the next attempt, or of a slot's end."""
-        now_s = self._context.clock()
-        return min((state.due_s(now_s) for state in self._slots.values()), default=math.inf)
+        self._live_reports = PartyReports(context)
 
     def on_wake(self) -> list[Effect]:
-        """Start the attempts that are due, and vote on requests and records."""
+        """Vote on requests, and advance the slots by the clock."""
         self._confirm_requests()
-        now_s, effects = self._context.clock(), list[Effect]()
-        self._slots = {slot: state for slot, state in self._slots.items() if now_s < state.end_s}
-        for state in self._slots.values():
-            effects += state.on_tick(now_s)
-        return self._finish(effects)
+        return super().on_wake()
 
     def on_message(self, sender: NodeId, message: Any) -> list[Effect]:
         """Handle a message of a slot of flexibility, or observe one of the live signal."""
-        if not isinstance(message, FlexibilityMessage):
-            self._observe(sender, message)
-            return []
-        is_party, effects = sender in self._context.directory.parties, list[Effect]()
-        match message.message:
-            case SlotInput(slot, submission) if (state := self._open(slot)) and not state.result:
-                state.on_input(sender, submission)
-                effects = state.on_tick(self._context.clock())
-            case AttemptMessage(slot, attempt, inner) if is_party and (state := self._open(slot)):
-                effects = state.on_event(attempt, Received(sender, inner))
-            case SlotResult(slot) if is_party and slot in self._slots:
-                self._slots[slot].on_report(sender, None)
-        return self._finish(effects)
-
-    def on_event(self, event: TimerFired | Computed) -> list[Effect]:
-        """Pass a timer to the attempt that has set it."""
-        if not isinstance(event, TimerFired):
-            return []
-        slot, attempt, timer = parse_timer(event.name)
-        state = self._slots.get(slot)
-        return self._finish(state.on_event(attempt, timer) if state else [])
+        if isinstance(message, FlexibilityMessage):
+            return super().on_message(sender, message.message)
+        self._observe(sender, message)
+        return []
 
     def _confirm_requests(self) -> None:
         log, me, now_s = self._context.log, self._context.settings.node, self._context.clock()
@@ -183,41 +154,33 @@ class PartyFlexibility(Service):
         problem = f"those of {names} are ignored, because the charter names other sources"
         self._context.status.set_warning("requests", problem if strangers else "")
 
-    def _finish(self, effects: list[Effect]) -> list[Effect]:
-        """Submit the records that the log lacks, and mark messages as those of flexibility."""
-        log = self._context.log
-        for state in self._slots.values():
-            if (request := state.terms.request) and state.result and state.result.values:
-                topic = record_topic(log.state, request)
-                counts = state.member_count, len(state.terms.clients)
-                record = DeliveryRecord(request, *counts, *state.result.values)
-                if log.state.decided(topic) is None:
-                    log.submit(Report(topic, msgspec.msgpack.encode(record)))
+    def _advance(self, effects: list[Effect]) -> list[Effect]:
+        """Mark all messages as those of flexibility."""
         return [
             Send(effect.to, FlexibilityMessage(effect.message))
             if isinstance(effect, Send)
             else effect
-            for effect in effects
+            for effect in super()._advance(effects)
         ]
 
-    def _open(self, slot: Slot) -> _FlexibilitySlot | None:
-        context, directory = self._context, self._context.directory
-        is_party = context.settings.node in directory.parties
-        if is_party and slot not in self._slots and (terms := flexibility_terms(context, slot)):
-            party = PartyContext(
-                me=context.settings.node,
-                operator=directory.operator,
-                schedule=Schedule(directory),
-                signer=context.signer,
-                decryption_key=derive_decryption_key(context.signer),
-                state=context.state,
-                clock=context.clock,
-                randomness=context.randomness,
-                status=context.status,
-            )
-            rates = self._availability.rates(list(terms.clients))
-            self._slots[slot] = _FlexibilitySlot(party, slot, terms, rates)
-        return self._slots.get(slot)
+    def _observe_slot(self, slot: Slot, state: _FlexibilitySlot, *, is_over: bool) -> list[Effect]:  # noqa: ARG002
+        """Submit a record that the log lacks."""
+        log, result = self._context.log, state.result
+        if (request := state.terms.request) and result and result.values:
+            topic = record_topic(log.state, request)
+            counts = state.member_count, len(state.terms.clients)
+            record = DeliveryRecord(request, *counts, *result.values)
+            if log.state.decided(topic) is None:
+                log.submit(Report(topic, msgspec.msgpack.encode(record)))
+        return []
+
+    def _create(self, sender: NodeId, message: Any) -> _FlexibilitySlot | None:  # noqa: ARG002
+        if isinstance(message, SlotResult):
+            return None
+        if (terms := flexibility_terms(self._context, message.slot)) is None:
+            return None
+        rates = self._availability.rates(list(terms.clients))
+        return _FlexibilitySlot(self._party, message.slot, terms, rates)
 
     def _observe(self, sender: NodeId, message: SlotInput | SlotResult) -> None:
         directory, deployment = self._context.directory, self._context.settings.deployment
@@ -235,5 +198,6 @@ class PartyFlexibility(Service):
             if directory.is_site(sender):
                 self._fresh.setdefault(index, set()).add(sender)
             return
-        if self._reports.confirms(sender, message) and not (message.has_failed or message.shortage):
+        has_signal = not (message.has_failed or message.shortage)
+        if self._live_reports.confirms(sender, message) and has_signal:
             self._signalled.add(index)

@@ -1,47 +1,44 @@
-"""The attempts of one party at one slot.
-
-With 2t + 2 parties, one is on standby in each attempt. The attempt's number, which follows from the
-clock, says which one. No message can therefore change who computes.
-"""
+"""The part of a party's slot that all kinds share: attempts until enough parties have a result."""
 
 import copy
 import hashlib
-from collections.abc import Callable, Mapping, Set
-from dataclasses import dataclass, replace
-from typing import Any, Final
+import math
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from typing import Any
 
 import msgspec
 
-from veilgrid.community.state import StateError, StateStore
-from veilgrid.community.status import ServiceStatus
+from veilgrid.community.process import Context
+from veilgrid.community.runner import Computation, Prepared, SlotRunner
+from veilgrid.community.state import StateError
 from veilgrid.community.sums.locks import acquire_lock
-from veilgrid.community.sums.messages import AttemptMessage, Slot, SlotResult
+from veilgrid.community.sums.messages import AttemptMessage, Slot, SlotResult, SlotViews
 from veilgrid.community.sums.schedule import Schedule, SlotTerms
 from veilgrid.control.secure_signal import SignalQuery
 from veilgrid.disclosures import OPENED_BY
 from veilgrid.errors import RunAborted
-from veilgrid.machine import START, Decide, Effect, Event, NodeId, Send, SetTimer, TimerFired
-from veilgrid.mpc import Engine, EnrolledClient, Finished, Mailbox, MpcCoroutine, Party
-from veilgrid.mpc.guard import Guard
-from veilgrid.secret import Randomness, Secret
-from veilgrid.signature import SupportsSigning
-
-TIMER_PREFIX: Final = "attempt "
+from veilgrid.machine import Effect, NodeId, Send
+from veilgrid.mpc import Engine, EnrolledClient, Mailbox, MpcCoroutine, Submission
+from veilgrid.mpc.prss import Members
+from veilgrid.signature import derive_decryption_key
 
 
-@dataclass(frozen=True, kw_only=True)
 class PartyContext:
-    """A party's identity, and what its driver supplies."""
+    """A party under the charter in force, and the runner of one of its services."""
 
-    me: NodeId
-    operator: NodeId
-    schedule: Schedule
-    signer: SupportsSigning
-    decryption_key: Secret[bytes]
-    state: StateStore
-    clock: Callable[[], float]
-    randomness: Randomness
-    status: ServiceStatus
+    def __init__(self, context: Context) -> None:
+        self.me = NodeId(context.settings.node)
+        self.operator = context.directory.operator
+        self.schedule = Schedule(context.directory)
+        self.state = context.state
+        self.clock = context.clock
+        self.status = context.status
+        self.runner = SlotRunner(
+            self.me, context.signer, context.randomness, context.clock, Slot, AttemptMessage
+        )
+        self._decryption_key = derive_decryption_key(context.signer)
 
     def mailbox(
         self, slot: Slot, clients: Mapping[str, EnrolledClient], kind: type[Mailbox] = Mailbox
@@ -50,27 +47,20 @@ class PartyContext:
         schedule = self.schedule
         number, count = schedule.parties.index(self.me) + 1, len(schedule.parties)
         session = schedule.session(slot)
-        return kind(number, count, schedule.degree, session, clients, self.decryption_key)
+        return kind(number, count, schedule.degree, session, clients, self._decryption_key)
 
-    def lock(self, slot: Slot, inputs: bytes | None, end_s: float) -> None:
-        """Lock a slot (:func:`acquire_lock`), or abort the attempt that calls this."""
-        try:
-            is_free = acquire_lock(self.state, slot, inputs, self.clock(), end_s)
-        except StateError as error:
-            self.status.set_failure("sums", str(error))
-            raise RunAborted(str(error)) from None
-        self.status.set_failure("sums", "")
-        if not is_free:
-            raise RunAborted("the slot has been used for another computation")
+    def to_parties(self, message: object) -> list[Effect]:
+        """Send a message to the other parties."""
+        return [Send(node, message) for node in self.schedule.parties if node != self.me]
 
     def report(self, result: SlotResult) -> list[Effect]:
         """Tell the operator and the other parties how a slot has ended, without its values."""
         notice = msgspec.structs.replace(result, values=())
-        others = [Send(node, notice) for node in self.schedule.parties if node != self.me]
-        return [Send(self.operator, msgspec.structs.replace(notice, sample=None)), *others]
+        for_operator = msgspec.structs.replace(notice, sample=None)
+        return [Send(self.operator, for_operator), *self.to_parties(notice)]
 
 
-def snapshot(mailbox: Mailbox, members: tuple[int, ...]) -> Mailbox:
+def snapshot(mailbox: Mailbox, members: Members) -> Mailbox:
     """Return a copy of a mailbox for the parties of one attempt, which may change it."""
     other = copy.copy(mailbox)
     other.computing_parties = members
@@ -81,125 +71,105 @@ def snapshot(mailbox: Mailbox, members: tuple[int, ...]) -> Mailbox:
     return other
 
 
-class Attempts:
-    """Runs the attempts of a slot side by side.
-
-    Parameters
-    ----------
-    public
-        The slot's public parameters, which the parties compare before they compute.
-    program
-        The computation, given the engine and the numbers of the attempt's parties.
-    on_finished
-        Receives the program's result.
-    terms
-        The slot's group. Its aggregates are opened only if the quorum of inputs counts.
+class PartySlot(ABC):
+    """A slot whose lock fixes the inputs, so that every attempt has the same result.
 
     Attributes
     ----------
-    finished
-        The attempts that have given this party a result.
+    end_s
+        The time at which it is closed.
     """
 
     def __init__(
-        self,
-        context: PartyContext,
-        slot: Slot,
-        public: object,
-        timeout_s: float,
-        program: Callable[[Engine, tuple[int, ...]], MpcCoroutine[Any]],
-        on_finished: Callable[[Any], list[Effect]],
-        terms: SlotTerms | SignalQuery,
+        self, context: PartyContext, slot: Slot, group: SlotTerms | SignalQuery, end_s: float
     ) -> None:
-        self._terms = terms
-        self._context, self._slot, self._timeout_s = context, slot, timeout_s
-        self._public = msgspec.msgpack.encode(public, order="sorted")
-        self._program, self._on_finished = program, on_finished
-        self._session = context.schedule.session(slot)
-        self._parties: dict[int, Party] = {}
-        self.finished: set[int] = set()
+        self._context = context
+        self._slot = slot
+        self._group_terms = group
+        self._ready_s = math.inf
+        self._finished_parties: set[NodeId] = set()
+        self.end_s = end_s
+        self.result: SlotResult | None = None
 
-    def members(self, attempt: int) -> tuple[int, ...]:
-        """Return the numbers of the parties that take part in an attempt."""
+    @abstractmethod
+    def on_input(self, sender: NodeId, submission: Submission) -> list[Effect]:
+        """Store a site's input."""
+
+    def on_views(self, sender: NodeId, message: SlotViews) -> None:  # noqa: B027
+        """Take another party's view of the inputs, which only the live signal uses."""
+
+    def on_report(self, sender: NodeId, confirmed: SlotResult | None) -> None:  # noqa: ARG002
+        """Stop once so many parties have finished that the honest ones convince every site."""
+        self._finished_parties.add(sender)
+        if self.is_done:
+            self._context.runner.close(self._slot)
+
+    @property
+    def is_done(self) -> bool:
+        """True if no further attempt is needed."""
+        return len(self._finished_parties) >= self._context.schedule.computing_count
+
+    @property
+    def has_failed(self) -> bool:
+        """True if no attempt has finished, although the inputs are there."""
+        return self.result is None and not self.is_done and self._ready_s < math.inf
+
+    def is_over(self, now_s: float) -> bool:
+        """Return whether the slot is to be closed."""
+        return now_s >= self.end_s
+
+    def due_s(self, now_s: float) -> float:
+        """Return the start of the next attempt, or the end of the slot."""
+        if (computation := self._context.runner.computations.get(self._slot)) is None:
+            return self.end_s
+        start_s = self._ready_s if self._ready_s > now_s else computation.next_window_s(now_s)
+        return min(start_s, self.end_s)
+
+    def on_tick(self, now_s: float) -> list[Effect]:
+        """Begin the attempt that is due."""
+        if now_s < self._ready_s or self.is_done:
+            return []
+        return self._context.runner.advance(self._slot)
+
+    @abstractmethod
+    def _prepare(self, mpc: Engine, members: Members) -> MpcCoroutine[Prepared]:
+        """Agree on the inputs, and return their digest with the computation on them."""
+
+    @abstractmethod
+    def _release(self, outcome: Any) -> list[Effect]:
+        """Set `result`, and send it to its recipients."""
+
+    def _count(self, clients: Collection[str]) -> int:
+        """Return how many of some clients count towards the quorum."""
+        return len(set(self._group_terms.independent).intersection(clients))
+
+    def _computation(self, public: object, timeout_s: float, window_s: float) -> Computation:
         schedule = self._context.schedule
-        count = len(schedule.parties)
-        standby = attempt % count + 1 if count > schedule.computing_count else 0
-        return tuple(number for number in range(1, count + 1) if number != standby)
-
-    def running(self) -> list[int]:
-        """Return the unfinished attempts in which all parties have been heard from."""
-        states = ((attempt, party.state) for attempt, party in self._parties.items())
-        return [attempt for attempt, state in states if state.round > 0 and not state.is_over]
-
-    def has_keys(self, attempt: int) -> bool:
-        """Return whether all parties of an attempt have been heard from, however it has ended."""
-        return attempt in self._parties and self._parties[attempt].state.round > 0
-
-    def caller_count(self, attempt: int) -> int:
-        """Return how many other parties wait for this one to begin an attempt."""
-        party = self._parties.get(attempt)
-        first_round = None if party is None else party.state.early.get(0)
-        return 0 if first_round is None else len(first_round.messages)
-
-    def start(self, attempt: int) -> list[Effect]:
-        """Begin an attempt, unless this party is on standby or has begun it already."""
-        return self.handle(attempt, TimerFired(START))
-
-    def handle(self, attempt: int, event: Event) -> list[Effect]:
-        """Pass an event to an attempt. Messages that arrive before it begins are kept."""
-        party = self._parties.get(attempt) or self._create(attempt)
-        effects: list[Effect] = []
-        for effect in [] if party is None else party.handle(event):
-            match effect:
-                case Send(to, message):
-                    effects.append(Send(to, AttemptMessage(self._slot, attempt, message)))
-                case SetTimer(name, delay_ns):
-                    label = msgspec.json.encode((self._slot, attempt, name)).decode()
-                    effects.append(SetTimer(TIMER_PREFIX + label, delay_ns))
-                case Decide(Finished() as outcome):
-                    self.finished.add(attempt)
-                    effects += self._on_finished(outcome.result)
-        return effects
-
-    def is_known(self, attempt: int) -> bool:
-        """Return whether an attempt has begun or has received a message."""
-        return attempt in self._parties
-
-    def forget_before(self, attempt: int) -> None:
-        """Forget the earlier attempts that are not running."""
-        running = self.running()
-        self._parties = {
-            number: party
-            for number, party in self._parties.items()
-            if number >= attempt or number in running
-        }
-
-    def _create(self, attempt: int) -> Party | None:
-        context, schedule, members = self._context, self._context.schedule, self.members(attempt)
-        names = tuple(schedule.parties[number - 1] for number in members)
-        if context.me not in names:
-            return None
-        self._parties[attempt] = party = Party(
-            context.me,
-            names,
-            schedule.degree,
-            lambda mpc: self._program(mpc, members),
-            signer=context.signer,
-            verify_keys=schedule.party_keys,
-            randomness=context.randomness,
-            session=hashlib.sha256(self._session + b"%d" % attempt).digest()[:16],
-            public=self._public,
-            timeout_ns=round(self._timeout_s * 1e9),
-            guard=Guard(OPENED_BY[self._slot.kind], self._has_quorum),
+        return Computation(
+            party_keys=schedule.party_keys,
+            degree=schedule.degree,
+            session=schedule.session(self._slot),
+            public=digest_of(public),
+            timeout_s=timeout_s,
+            window_s=window_s,
+            disclosures=OPENED_BY[self._slot.kind],
+            is_large_enough=lambda clients: self._count(clients) >= self._group_terms.needed,
+            prepare=self._prepare,
+            release=self._release,
         )
-        return party
 
-    def _has_quorum(self, group: Set[str]) -> bool:
-        return sum(client in group for client in self._terms.independent) >= self._terms.needed
+    def _lock(self, digest: bytes, end_s: float) -> None:
+        context = self._context
+        try:
+            is_free = acquire_lock(context.state, self._slot, digest, context.clock(), end_s)
+        except StateError as error:
+            context.status.set_failure("sums", str(error))
+            raise RunAborted(str(error)) from None
+        context.status.set_failure("sums", "")
+        if not is_free:
+            raise RunAborted("the slot has been used for another computation")
 
 
-def parse_timer(name: str) -> tuple[Slot, int, TimerFired]:
-    """Return the slot, the attempt and the event of a timer that an attempt has set."""
-    label = name.removeprefix(TIMER_PREFIX)
-    slot, attempt, timer = msgspec.json.decode(label, type=tuple[Slot, int, str])
-    return slot, attempt, TimerFired(timer)
+def digest_of(value: object) -> bytes:
+    """Return the digest by which the parties compare public values, and lock a slot."""
+    return hashlib.sha256(msgspec.msgpack.encode(value, order="sorted")).digest()

@@ -1,22 +1,25 @@
 """A party's part in the daily comparison of live offers with the grid operator's readings."""
 
 import contextlib
+from functools import partial
 from typing import Any, Final
 
 import msgspec
 
 from veilgrid.analytics.reputation.update import update_reputations
 from veilgrid.analytics.reputation.weights import Behaviour, Reputation
+from veilgrid.community.runner import Prepared
 from veilgrid.community.state import RELIABILITY, SAMPLED_OFFERS, StateError
 from veilgrid.community.sums.attempts import PartyContext, snapshot
 from veilgrid.community.sums.messages import SampledSlot, Slot, SlotResult
 from veilgrid.community.sums.plan_slot import PlanSlot
 from veilgrid.community.sums.schedule import AUDIT_WINDOW_S, AuditTerms
 from veilgrid.control.reliability import REPUTATION, find_unreliable
-from veilgrid.control.secure_reliability import SlotOffers, compare_day
+from veilgrid.control.secure_reliability import SlotOffers, agree_on_samples, compare_day
 from veilgrid.control.secure_signal import FORECAST
 from veilgrid.machine import Effect, NodeId
 from veilgrid.mpc import Engine, MpcCoroutine, Submission
+from veilgrid.mpc.prss import Members
 
 _TRYING_S: Final = 600.0
 """The parties try for this long. The operator's next message opens the slot again."""
@@ -120,7 +123,7 @@ class AuditSlot(PlanSlot):
         duration_s = _TRYING_S + 2 * self._context.schedule.timeout_s
         self.end_s = min(self._audit.end_s, self._context.clock() + duration_s)
 
-    def _program(self, mpc: Engine, members: tuple[int, ...]) -> MpcCoroutine[dict[str, Any]]:
+    def _prepare(self, mpc: Engine, members: Members) -> MpcCoroutine[Prepared]:
         context, terms, inputs = self._context, self._audit, snapshot(self._inputs, members)
 
         def offers_of(number: int) -> SlotOffers:
@@ -132,19 +135,18 @@ class AuditSlot(PlanSlot):
                     (fresh if offer.client in fresh_names else late).accept(offer)
             return SlotOffers(snapshot(fresh, members), snapshot(late, members))
 
-        def lock(digest: bytes) -> None:
-            context.lock(self._slot, digest, terms.end_s)
-            self._inputs, self._is_locked = snapshot(inputs, members), True
-
         positions = {k - terms.first_index: own.slot.position for k, own in self._samples.items()}
-        classes = yield from compare_day(mpc, terms.query, inputs, positions, offers_of, lock)
-        return {"classes": classes}
+        samples = yield from agree_on_samples(mpc, terms.query, inputs, positions, offers_of)
+        lock = partial(self._lock_inputs, samples.digest, inputs, [])
+        return Prepared(
+            samples.digest, lock, partial(compare_day, mpc, terms.query, inputs, samples)
+        )
 
-    def _on_finished(self, outcome: dict[str, Any]) -> list[Effect]:
-        classes = outcome["classes"] or {}
+    def _release(self, outcome: Any) -> list[Effect]:
+        classes = outcome or {}
         agreeing = tuple(name for name in classes if classes[name] is Behaviour.NEAR_MEDIAN)
         rejected = tuple(name for name in classes if classes[name] is not Behaviour.NEAR_MEDIAN)
-        needed = int(outcome["classes"] is None)  # The result then has a shortage.
+        needed = int(outcome is None)  # The result then has a shortage.
         result = SlotResult(self._slot, len(classes), needed, (), rejected, agreeing=agreeing)
         self.on_report(self._context.me, result)
         return self._context.report(result)

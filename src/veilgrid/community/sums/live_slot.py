@@ -1,52 +1,57 @@
 """A party's part in one slot of the live signal."""
 
-from dataclasses import dataclass, field
+import dataclasses
+from collections.abc import Collection
+from functools import partial
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
-from veilgrid.community.sums.attempts import Attempts, PartyContext, snapshot
+from veilgrid.community.runner import Prepared
+from veilgrid.community.sums.attempts import PartyContext, PartySlot, digest_of, snapshot
 from veilgrid.community.sums.audit_slot import ReliabilityRecord
-from veilgrid.community.sums.messages import SampledSlot, Slot, SlotResult
+from veilgrid.community.sums.messages import InputView, SampledSlot, Slot, SlotResult, SlotViews
 from veilgrid.community.sums.schedule import LiveTerms
+from veilgrid.community.sums.views import ViewExchange, combine
 from veilgrid.control.secure_signal import (
     FORECAST,
     SUBSTATION,
-    GroupHistory,
+    SignalInputs,
     SignalResult,
     compute_signal,
 )
 from veilgrid.control.signal import SIGNAL_RESOLUTION, next_weights
-from veilgrid.machine import Effect, Event, NodeId, Send
+from veilgrid.errors import RunAborted
+from veilgrid.machine import Effect, NodeId, Send
 from veilgrid.mpc import Engine, Mailbox, MpcCoroutine, Submission
+from veilgrid.mpc.inputs.agreement import agree_on_submissions
 from veilgrid.mpc.inputs.client import CheckedSubmission
+from veilgrid.mpc.prss import Members
 
 _INTAKE_MAX_S: Final = 5.0
-_WINDOW_MAX_S: Final = 3.0
+_VIEW_WAIT_MAX_S: Final = 3.0
+_WINDOW_MIN_S: Final = 1.0
+_WINDOW_MAX_S: Final = 7.5
+_WINDOW_COUNT: Final = 16
+"""After so many windows the offers are stale, and nothing new is begun."""
 _TIMEOUT_S: Final = 5.0
-_START_SHARE_MAX: Final = 0.5
-"""After this share of its window, the others might give up before an attempt reaches them."""
+_VIEW_BYTES_PER_MEMBER: Final = 1024
 
 
-@dataclass
+@dataclasses.dataclass
 class GroupState:
     """What a party carries from slot to slot. After a restart, the other parties supply it.
 
     Attributes
     ----------
-    weights, index
-        The members' weights after the slot with this index.
-    held
-        Each member's last offer in a slot that is over.
-    suspects
-        The sets of parties whose last attempt began, but gave this party no result in time. Only
-        this party knows them, and it forgets them in a restart.
+    weights, held
+        The members' weights, and their last offers that have counted, after the slot ``index``.
     """
 
-    weights: dict[str, int] = field(default_factory=dict)
+    weights: dict[str, int] = dataclasses.field(default_factory=dict)
+    held: dict[str, CheckedSubmission] = dataclasses.field(default_factory=dict)
     index: int = 0
-    held: dict[str, CheckedSubmission] = field(default_factory=dict)
-    suspects: set[tuple[int, ...]] = field(default_factory=set)
 
 
 class _HeldOffers(Mailbox):
@@ -58,17 +63,8 @@ class _HeldOffers(Mailbox):
         return self.accept(submission)
 
 
-class LiveSlot:
-    """Collects offers, and then tries each set of parties in turn until one of them locks the slot.
-
-    A slot that fails after that is not repeated, because two samples of noise say more than one.
-    Instead, a corrupt party is left out of later slots [security 2.4]. If there is a standby, each
-    set of parties has two turns:
-
-    1. In the first pass, this party skips its `GroupState.suspects`. An attempt has to begin within
-       its own window, so that a late message cannot disturb the attempt of an honest set.
-    2. In the second pass, any set may compute, and a result clears it of suspicion.
-    """
+class LiveSlot(PartySlot):
+    """Collects offers, chooses the inputs with all parties, and then makes attempts with them."""
 
     def __init__(
         self,
@@ -78,98 +74,68 @@ class LiveSlot:
         group: GroupState,
         reliability: ReliabilityRecord,
     ) -> None:
-        self._reliability = reliability
-        self._unreliable = reliability.forecasts(terms.query.replaced_count_max)
-        self._context, self._slot, self._terms, self._group = context, slot, terms, group
         schedule, period_s = context.schedule, context.schedule.period_s
+        super().__init__(context, slot, terms.query, (slot.index + 2) * period_s)
+        self._terms = terms
+        self._group = group
+        self._reliability = reliability
         self._start_s = slot.index * period_s
-        self._first_attempt_s = self._start_s + min(period_s / 4, _INTAKE_MAX_S)
-        self._window_s = min(period_s / 8, _WINDOW_MAX_S)
-        self.end_s = (slot.index + 2) * period_s
-        has_standby = len(schedule.parties) > schedule.computing_count
-        set_count = len(schedule.parties) if has_standby else 0
-        self._first_pass = range(slot.index, slot.index + set_count)
-        self._numbers = range(slot.index, slot.index + max(2 * set_count, 1))
-        self._is_reviewed = False
+        self._is_early = context.clock() < self._start_s
+        self._send_s = self._start_s + min(period_s / 4, _INTAKE_MAX_S)
+        self._window_s = min(max(period_s / 8, _WINDOW_MIN_S), _WINDOW_MAX_S)
+        self._stale_s = self._send_s + _WINDOW_COUNT * self._window_s
+        wait_s = min(self._window_s, _VIEW_WAIT_MAX_S)
+        self._exchange = ViewExchange(context.me, schedule.parties, schedule.degree, wait_s)
         self._offers = context.mailbox(slot, terms.clients)
-        self._attempts, self._is_early = self._new_attempts(), context.clock() < self._start_s
-        self._last_held: tuple[object, int] = None, 0
-        self._earlier_weights: dict[str, int] | None = None
-        self._is_locked = self._is_over = False
-        self.result: SlotResult | None = None
+        self._held = context.mailbox(slot, terms.holdable, _HeldOffers)
+        self._forecasts = context.mailbox(slot, terms.forecasts, _HeldOffers)
+        self._choice: InputView | None = None
 
     def on_input(self, sender: NodeId, submission: Submission) -> list[Effect]:
-        """Store an offer. One that comes too late for this slot can still be held in the next."""
+        """Store an offer."""
         if submission.client in (sender, SUBSTATION):
             self._offers.accept(submission)
         return []
 
-    def on_event(self, attempt: int, event: Event) -> list[Effect]:
-        """Pass a message or a timer to an attempt."""
-        self._update_terms()
-        if attempt not in self._numbers or self._is_over:
-            return []
-        is_late = self._windows_passed(self._context.clock()) >= self._numbers.index(attempt) + 1
-        if attempt in self._first_pass and is_late and not self._attempts.has_keys(attempt):
-            return []
-        effects = self._attempts.handle(attempt, event)
-        if attempt in self._attempts.finished and attempt not in self._first_pass:
-            self._group.suspects.discard(self._attempts.members(attempt))
-        return effects
+    def on_views(self, sender: NodeId, message: SlotViews) -> None:
+        """Take another party's view and echo. An oversized view would be echoed, so it is lost."""
+        size_max = _VIEW_BYTES_PER_MEMBER * (len(self._terms.holdable) + 1)
+        if len(msgspec.msgpack.encode(message.view)) <= size_max:
+            self._exchange.add(sender, message.view, message.echo)
 
-    def on_report(self, sender: NodeId, confirmed: SlotResult | None) -> None:  # noqa: ARG002
-        """End the attempts of a party on standby once the others have a result."""
-        if confirmed is not None and not self._is_locked:
-            self._is_over = True
-        self.result = self.result or confirmed
+    def on_report(self, sender: NodeId, confirmed: SlotResult | None) -> None:
+        """Take the result from the others, since this party may have been on standby."""
+        if confirmed is not None:
+            self.result = confirmed
+            self._update_group(confirmed.rejected)
+        super().on_report(sender, confirmed)
+
+    @property
+    def has_failed(self) -> bool:
+        """True if offers have arrived, but there is no result."""
+        return self.result is None and bool(self._offers.received)
+
+    def is_over(self, now_s: float) -> bool:
+        """Return whether the slot has ended, or the clock has been set back."""
+        return (
+            now_s >= self.end_s or self._slot.index > self._context.schedule.live_index(now_s) + 1
+        )
 
     def due_s(self, now_s: float) -> float:
-        """Return the start of the next attempt's window, or the end of the slot."""
-        if self._is_locked or self._is_over or not self._offers.received:
+        """Return when the next message of the exchange or the next attempt is due."""
+        if self.is_done or now_s >= self._stale_s:
             return self.end_s
-        starts_s = (self._first_attempt_s + k * self._window_s for k in range(len(self._numbers)))
-        return next((start_s for start_s in starts_s if start_s > now_s), self.end_s)
+        times_s = (self._send_s, self._exchange.echo_s)
+        return min([super().due_s(now_s), *(time_s for time_s in times_s if time_s > now_s)])
 
     def on_tick(self, now_s: float) -> list[Effect]:
-        """Start the attempt that is due."""
-        self._update_terms()
-        if now_s < self._first_attempt_s or not self._offers.received:
+        """Advance the exchange of views, and begin the attempt that is due."""
+        if self.is_done or now_s >= self._stale_s:
             return []
-        if self._earlier_weights is None:
-            self._advance_weights()
-        if now_s >= self._start_s + self._context.schedule.period_s:
-            self._review_first_pass()
-        if self._is_locked or self._is_over or self._attempts.running():
-            return []
-        window, elapsed = divmod(self._windows_passed(now_s), 1.0)
-        attempt = self._numbers[min(int(window), len(self._numbers) - 1)]
-        if attempt in self._first_pass:
-            is_suspect = self._attempts.members(attempt) in self._group.suspects
-            if is_suspect or elapsed > _START_SHARE_MAX:
-                return []
-        return self._attempts.start(attempt)
-
-    def _windows_passed(self, now_s: float) -> float:
-        return (now_s - self._first_attempt_s) / self._window_s
-
-    def _review_first_pass(self) -> None:
-        """Suspect the sets that have begun, but not finished by the end of the slot's period."""
-        if self._is_reviewed:
-            return
-        self._is_reviewed = True
-        attempts = self._attempts
-        for attempt in self._first_pass:
-            if attempts.has_keys(attempt) and attempt not in attempts.finished:
-                self._group.suspects.add(attempts.members(attempt))
-
-    def hold_offers(self) -> None:
-        """Keep this slot's offers for the members that are silent in later ones."""
-        received, (last, count) = self._offers.received, self._last_held
-        if last is self._group.held and count == len(received):
-            return  # This is called for each of the next slot's messages.
-        held = self._group.held | {n: received[n] for n in received if n not in self._unreliable}
-        self._group.held = {name: held[name] for name in self._terms.holdable if name in held}
-        self._last_held = self._group.held, len(received)
+        effects = self._exchange_views(now_s)
+        if self._choice is None and (views := self._exchange.agreed_views()):
+            effects += self._choose(views, now_s)
+        return effects + super().on_tick(now_s)
 
     def keep_sample(self) -> None:
         """Store the offers for the daily audit, if the parties' coin has chosen this slot."""
@@ -177,76 +143,127 @@ class LiveSlot:
             offers = [checked.submission for checked in self._offers.received.values()]
             self._reliability.keep(self._terms.day, self._slot.index, sample, offers)
 
-    @property
-    def has_failed(self) -> bool:
-        """True if offers have arrived, but no attempt has finished."""
-        return self.result is None and bool(self._offers.received)
-
-    def _new_attempts(self) -> Attempts:
-        context, query = self._context, self._terms.query
-        return Attempts(
-            context, self._slot, query, _TIMEOUT_S, self._program, self._on_finished, query
-        )
+    def _exchange_views(self, now_s: float) -> list[Effect]:
+        """Send the view and the echo when they are due, and again in each window."""
+        context, exchange = self._context, self._exchange
+        if context.me not in exchange.views:
+            if len(exchange.views) > context.schedule.degree:
+                self._send_s = now_s  # The intake of an honest party has ended.
+            if self._is_early and now_s >= min(self._start_s, self._send_s):
+                self._update_terms()
+            if now_s < self._send_s:
+                return []
+            exchange.add(context.me, self._take_view(), None)
+        had_echo = exchange.echo is not None
+        exchange.advance(now_s)
+        if now_s < self._send_s and had_echo == (exchange.echo is not None):
+            return []
+        self._send_s = now_s + self._window_s
+        return context.to_parties(SlotViews(self._slot, exchange.views[context.me], exchange.echo))
 
     def _update_terms(self) -> None:
         """Take the terms at the slot's start, so that an early offer keeps out no new request."""
-        if self._is_early and self._context.clock() >= self._start_s:
-            self._is_early = False
-            if (terms := self._context.schedule.live_terms(self._slot)) and terms != self._terms:
-                self._terms, self._offers.clients = terms, dict(terms.clients)
-                self._attempts = self._new_attempts()
+        self._is_early = False
+        self._terms = terms = self._context.schedule.live_terms(self._slot) or self._terms
+        self._group_terms = terms.query
+        self._offers.clients = dict(terms.clients)
+        self._held.clients = dict(terms.holdable)
+        self._forecasts.clients = dict(terms.forecasts)
 
-    def _advance_weights(self) -> None:
-        """Follow the weights from the offers received, since this party may be on standby."""
-        group, query = self._group, self._terms.query
-        self._earlier_weights, group.index = group.weights, self._slot.index
-        fresh = self._offers.received.keys() - {SUBSTATION, *self._unreliable}
-        if len(fresh & set(query.independent)) >= query.needed:
-            group.weights = next_weights(group.weights, sorted(fresh), query.period_s)
+    def _take_view(self) -> InputView:
+        group = self._group
+        group.index = self._slot.index
+        self._held.received = dict(group.held)
+        unreliable = self._reliability.forecasts(self._terms.query.replaced_count_max)
+        for forecast in filter(None, unreliable.values()):
+            self._forecasts.accept_from_quorum(forecast)
+        digests = [box.readable_digests() for box in (self._offers, self._held, self._forecasts)]
+        return InputView(digests[0], digests[1], digests[2], group.weights, tuple(unreliable))
 
-    def _program(self, mpc: Engine, members: tuple[int, ...]) -> MpcCoroutine[SignalResult]:
-        context, terms, group = self._context, self._terms, self._group
-        held = context.mailbox(self._slot, terms.holdable, _HeldOffers)
-        held.received = group.held
-        fresh, held = snapshot(self._offers, members), snapshot(held, members)
+    def _choose(self, views: dict[NodeId, InputView], now_s: float) -> list[Effect]:
+        """Fix the inputs, and open the attempts. The first is without a party that is absent."""
+        context, terms = self._context, self._terms
+        agreed = combine(list(views.values()), context.schedule.degree)
+        unreliable = [name for name in agreed.unreliable if FORECAST + name in terms.forecasts]
+        replaced = tuple(unreliable[: terms.query.replaced_count_max])
+        fresh = _select(agreed.fresh, terms.clients)
+        weights = {name: w for name, w in agreed.weights.items() if name in terms.holdable}
+        silent = {name for name in weights if name in replaced or name not in fresh}
+        forecasts = _select(agreed.forecasts, [FORECAST + name for name in replaced])
+        self._choice = InputView(fresh, _select(agreed.held, silent), forecasts, weights, replaced)
+        self._update_group()
+        if (count := self._count(fresh)) < terms.query.needed:
+            return self._release(SignalResult(None, count)) if self._offers.received else []
+        absent = [k for k, party in enumerate(context.schedule.parties) if party not in views]
+        first = absent[0] if absent else self._slot.index
+        computation = self._computation((terms.query, self._choice), _TIMEOUT_S, self._window_s)
+        computation = dataclasses.replace(computation, first_s=now_s, first_attempt=first)
+        context.runner.open(self._slot, computation)
+        self._ready_s = now_s
+        return []
 
-        def lock() -> None:
-            context.lock(self._slot, None, self.end_s)
-            self._is_locked = True
+    def _update_group(self, rejected: Collection[str] = ()) -> None:
+        """Advance the weights and hold the chosen offers, unless a later slot has begun."""
+        group, choice, query = self._group, self._choice, self._terms.query
+        if choice is None or group.index != self._slot.index:
+            return
+        fresh = sorted(choice.fresh.keys() - {SUBSTATION, *choice.unreliable, *rejected})
+        group.weights = choice.weights
+        if self._count(fresh) >= query.needed:
+            group.weights = next_weights(choice.weights, fresh, query.period_s)
+        offers = _chosen(self._offers, _select(choice.fresh, fresh))
+        held = self._held.received | offers
+        group.held = {name: held[name] for name in self._terms.holdable if name in held}
 
-        weights = self._earlier_weights or {}
-        forecasts = context.mailbox(self._slot, terms.forecasts, _HeldOffers)
-        for forecast in filter(None, self._unreliable.values()):
-            forecasts.accept_from_quorum(forecast)
-        unreliable = [name for name in self._unreliable if FORECAST + name in terms.forecasts]
-        history = GroupHistory(held, weights, unreliable, snapshot(forecasts, members))
-        result = yield from compute_signal(mpc, terms.query, fresh, history, lock)
-        self._offers.received |= fresh.received  # Others may have forwarded some.
-        if group.index == self._slot.index and result.weights is not None:
-            group.weights, group.held = result.weights, held.received
-        return result
+    def _prepare(self, mpc: Engine, members: Members) -> MpcCoroutine[Prepared]:
+        """Make sure that all parties of the attempt can read the chosen inputs."""
+        choice = self._choice or InputView()
+        stored = self._offers, self._held, self._forecasts
+        copies = []
+        for mailbox, digests in zip(
+            stored, (choice.fresh, choice.held, choice.forecasts), strict=True
+        ):
+            copies.append(own := snapshot(mailbox, members))
+            own.received = _chosen(own, digests)
+            if digests and (yield from agree_on_submissions(mpc, own, [*digests], {})) != digests:
+                raise RunAborted("too few of these parties hold a chosen input")
+            own.received = _chosen(own, digests)
+            mailbox.received |= own.received  # Others may have forwarded some.
+        query = self._terms.query
+        inputs = SignalInputs(copies[0], copies[1], copies[2], choice.weights, choice.unreliable)
+        digest = digest_of((query, choice))
+        lock = partial(self._lock, digest, self.end_s)
+        return Prepared(digest, lock, partial(compute_signal, mpc, query, inputs))
 
-    def _on_finished(self, outcome: SignalResult) -> list[Effect]:
-        self._is_over = True
+    def _release(self, outcome: SignalResult) -> list[Effect]:
         needed, rejected = self._terms.query.needed, tuple(outcome.rejected)
-        self.result = result = SlotResult(self._slot, outcome.member_count, needed, (), rejected)
+        notice = result = SlotResult(self._slot, outcome.member_count, needed, (), rejected)
         values = () if outcome.position is None else (outcome.position,)
-        full = SlotResult(self._slot, outcome.member_count, needed, values, rejected)
+        full = replace(result, values=values)
         if (held := self._terms.held) is not None and outcome.position is not None:
             shortfall_kw = held.shortfall_kw(outcome.position, outcome.shortfall_steps)
-            self.result = replace(result, shortfall_kw=shortfall_kw)
+            notice = replace(notice, shortfall_kw=shortfall_kw)
             full = replace(full, has_request=True)
         answers = dict.fromkeys(outcome.fresh, full)
         for site in outcome.replaced:
             answers[site] = replace(answers.get(site, result), is_replaced=True)
         if outcome.is_sampled and outcome.position is not None:
             position = round(outcome.position * SIGNAL_RESOLUTION)
-            self.result = replace(self.result, sample=SampledSlot(position, tuple(outcome.fresh)))
+            notice = replace(notice, sample=SampledSlot(position, tuple(outcome.fresh)))
+        self.on_report(self._context.me, notice)
+        sites = [site for site in self._terms.clients if site != SUBSTATION]
         return [
-            *(
-                Send(NodeId(site), answers.get(site, result))
-                for site in self._terms.clients
-                if site != SUBSTATION
-            ),
-            *self._context.report(self.result),
+            *(Send(NodeId(site), answers.get(site, result)) for site in sites),
+            *self._context.report(notice),
         ]
+
+
+def _select(digests: dict[str, bytes], names: Collection[str]) -> dict[str, bytes]:
+    kept = set(names)
+    return {name: digest for name, digest in digests.items() if name in kept}
+
+
+def _chosen(mailbox: Mailbox, digests: dict[str, bytes]) -> dict[str, CheckedSubmission]:
+    """Return the inputs in a mailbox that have these digests, in their order."""
+    stored = ((name, mailbox.received.get(name)) for name in digests)
+    return {name: own for name, own in stored if own and own.digest == digests[name]}

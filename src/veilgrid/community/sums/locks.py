@@ -13,13 +13,11 @@ _RETENTION_S: Final = 3600.0
 """A lock outlives its slot by this time, in case the clock is set back."""
 
 
-def acquire_lock(
-    state: StateStore, slot: Slot, inputs: bytes | None, now_s: float, end_s: float
-) -> bool:
+def acquire_lock(state: StateStore, slot: Slot, inputs: bytes, now_s: float, end_s: float) -> bool:
     """Lock a slot that lasts until ``end_s``, and return whether the party may compute.
 
-    With the digest of its ``inputs``, a computation may be repeated on the same inputs. Without
-    one it may not, because it draws noise.
+    A computation may be repeated only with the same digest of its ``inputs``. Earlier releases
+    stored an empty digest for the live signal, which therefore allows no attempt.
 
     Raises
     ------
@@ -31,5 +29,5 @@ def acquire_lock(
     if name in locks:
         return locks[name][0] == inputs
     locks = {key: lock for key, lock in locks.items() if now_s < lock[1] + _RETENTION_S}
-    state.save(LAST_SLOT, locks | {name: (inputs or b"", end_s)}, slot.kind)
+    state.save(LAST_SLOT, locks | {name: (inputs, end_s)}, slot.kind)
     return True

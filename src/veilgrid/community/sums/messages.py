@@ -39,6 +39,32 @@ class AttemptMessage(msgspec.Struct, frozen=True, tag=True):
     message: mpc.Message
 
 
+class InputView(msgspec.Struct, frozen=True, array_like=True):
+    """The inputs of a live slot as one party knows them, or as all parties have chosen them.
+
+    Attributes
+    ----------
+    fresh, held, forecasts
+        The digests of this slot's offers, of earlier ones and of the operator's forecasts.
+    weights, unreliable
+        The members' weights before this slot, and the members that are to count by a forecast.
+    """
+
+    fresh: dict[str, bytes] = {}
+    held: dict[str, bytes] = {}
+    forecasts: dict[str, bytes] = {}
+    weights: dict[str, int] = {}
+    unreliable: tuple[str, ...] = ()
+
+
+class SlotViews(msgspec.Struct, frozen=True, tag=True):
+    """A party's view, and later also its echo: the parties that have sent it another, or none."""
+
+    slot: Slot
+    view: InputView
+    echo: dict[NodeId, InputView | None] | None = None
+
+
 class SampledSlot(msgspec.Struct, frozen=True, array_like=True):
     """The position, in steps of its grid, and the fresh members of a slot that is to be kept."""
 
@@ -93,7 +119,7 @@ class SlotResult(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
         )
 
 
-SumMessage = SlotInput | AttemptMessage | SlotResult
+SumMessage = SlotInput | SlotViews | AttemptMessage | SlotResult
 
 
 class FlexibilityMessage(msgspec.Struct, frozen=True, tag=True):

@@ -1,65 +1,14 @@
-"""The sums as services of parties and operator, which restart when the charter changes."""
+"""The operator's service for the sums, which starts again when the charter changes."""
 
 import math
 from typing import Any
 
 from veilgrid.community.process import Context, Service
-from veilgrid.community.sums.attempts import PartyContext
 from veilgrid.community.sums.health import SumHealth
-from veilgrid.community.sums.messages import Reports, Slot, SlotResult, SumMessage
+from veilgrid.community.sums.messages import Reports, Slot, SlotResult
 from veilgrid.community.sums.operator_audit import OperatorAudit, ReadMeters
-from veilgrid.community.sums.party_sums import PartySums
 from veilgrid.community.sums.schedule import Schedule
-from veilgrid.machine import Computed, Effect, NodeId, TimerFired
-from veilgrid.signature import derive_decryption_key
-
-
-class PartySumService(Service):
-    """Computes the slots, while the charter names this party."""
-
-    messages = SumMessage
-    needs_charter = False
-
-    def __init__(self, context: Context) -> None:
-        self._context = context
-        self._start()
-
-    def due_s(self) -> float:
-        """Return the time of the next attempt, or of a slot's end."""
-        return self.sums.due_s()
-
-    def on_wake(self) -> list[Effect]:
-        """Advance the slots by the clock."""
-        if not self._schedule.is_current:
-            self._start()
-        return self.sums.on_tick()
-
-    def on_message(self, sender: NodeId, message: Any) -> list[Effect]:
-        """Handle a site's input or another party's message."""
-        if self._context.settings.node not in self._schedule.parties:
-            return []
-        return [*self.sums.on_message(sender, message), *self.sums.on_tick()]
-
-    def on_event(self, event: TimerFired | Computed) -> list[Effect]:
-        """Handle a timer of an attempt."""
-        effects = self.sums.on_timer(event.name) if isinstance(event, TimerFired) else []
-        return [*effects, *self.sums.on_tick()]
-
-    def _start(self) -> None:
-        context, self._schedule = self._context, Schedule(self._context.directory)
-        self.sums = PartySums(
-            PartyContext(
-                me=context.settings.node,
-                operator=context.directory.operator,
-                schedule=self._schedule,
-                signer=context.signer,
-                decryption_key=derive_decryption_key(context.signer),
-                state=context.state,
-                clock=context.clock,
-                randomness=context.randomness,
-                status=context.status,
-            )
-        )
+from veilgrid.machine import Effect, NodeId
 
 
 class SumWatchService(Service):

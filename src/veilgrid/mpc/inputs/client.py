@@ -362,6 +362,11 @@ class Mailbox:
         """Return the computing parties that hold a set's seed, numbered as in the computation."""
         return tuple(k for k, party in enumerate(self.computing_parties, 1) if party in members)
 
+    def readable_digests(self) -> dict[str, bytes]:
+        """Return the digest of each submission of which this party has all its seeds."""
+        count = sum(self.party in members for members in key_sets(self.n, self.degree))
+        return {name: own.digest for name, own in self.received.items() if len(own.seeds) == count}
+
     def accept(self, submission: Submission) -> str:
         """Store a submission; return the reason for rejecting it, or an empty string.
 

@@ -36,7 +36,7 @@ from veilgrid.study.community.recording import Recording
 
 _SIGNAL_PERIOD_S: Final = 900
 _SLOTS_A_DAY: Final = 4
-"""A corrupt party can spoil three signals, but not a fourth."""
+"""Each party is on standby in the first attempt of one of them."""
 _CONTROL_EVERY_DAYS: Final = 6
 """Runs of two weeks and more have live control only this often, since it is the costliest part."""
 _DENSE_EVERY_DAYS, _DENSE_SLOTS = 60, 12

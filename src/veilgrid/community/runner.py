@@ -1,0 +1,226 @@
+"""Run the attempts of an MPC party at the slots of sums, flexibility and bills [security 2.4].
+
+With 2t + 2 parties, one is on standby in each attempt. The attempt's number, which follows from the
+clock, says which one. Every attempt takes the same steps:
+
+1. *Prepare*, which reveals no result, and verify that all parties have seen the same messages.
+2. *Lock* what has been prepared on the disk, by the slot's own rule.
+3. Confirm its digest. After this round, all honest parties of the attempt have locked.
+4. *Compute* the result, and *release* it by the slot's own rule.
+"""
+
+import hashlib
+from collections import defaultdict, deque
+from collections.abc import Callable, Collection, Hashable, Mapping, Set
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final, Generic, NamedTuple, TypeVar
+
+import msgspec
+
+from veilgrid.disclosures import Disclosure
+from veilgrid.machine import (
+    START,
+    Decide,
+    Effect,
+    Event,
+    NodeId,
+    Received,
+    Send,
+    SetTimer,
+    TimerFired,
+)
+from veilgrid.mpc import Aborted, Engine, Finished, Message, MpcCoroutine, Party
+from veilgrid.mpc.guard import Guard
+from veilgrid.mpc.prss import Members
+from veilgrid.secret import Randomness
+from veilgrid.signature import SupportsSigning
+
+_EARLY_MESSAGES_MAX: Final = 16
+"""So many messages of each party are kept for attempts that have not begun here."""
+
+SlotT = TypeVar("SlotT", bound=Hashable)
+
+
+class Prepared(NamedTuple):
+    """The outcome of step 1.
+
+    ``lock`` raises `RunAborted` if the party must not go on. Without ``compute``, the digest is the
+    result.
+    """
+
+    digest: bytes
+    lock: Callable[[], None] | None
+    compute: Callable[[], MpcCoroutine[Any]] | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Computation:
+    """The parties, the timing and the rules of one slot.
+
+    Attributes
+    ----------
+    party_keys
+        All parties, in the order of the sharing.
+    public
+        The encoded public parameters, which the parties compare before they prepare.
+    window_s, first_s, first_attempt
+        An attempt begins in each window. The one from ``first_s`` has the number ``first_attempt``.
+    disclosures, is_large_enough
+        The arguments of each attempt's `Guard`.
+    prepare
+        Takes the engine and the numbers of the attempt's parties.
+    """
+
+    party_keys: Mapping[NodeId, bytes]
+    degree: int
+    session: bytes
+    public: bytes
+    timeout_s: float
+    window_s: float
+    first_s: float = 0.0
+    first_attempt: int = 0
+    disclosures: Collection[Disclosure]
+    is_large_enough: Callable[[Set[str]], bool]
+    prepare: Callable[[Engine, Members], MpcCoroutine[Prepared]]
+    release: Callable[[Any], list[Effect]]
+    on_abort: Callable[[Aborted], None] | None = None
+
+    def attempt_at(self, time_s: float) -> int:
+        """Return the number of the attempt whose window contains a time."""
+        return self.first_attempt + int((time_s - self.first_s) // self.window_s)
+
+    def next_window_s(self, time_s: float) -> float:
+        """Return the start of the window after the one that contains a time."""
+        return self.first_s + ((time_s - self.first_s) // self.window_s + 1) * self.window_s
+
+    def members(self, attempt: int) -> dict[NodeId, int]:
+        """Return the parties of an attempt, with their numbers in the sharing."""
+        count = len(self.party_keys)
+        standby = attempt % count + 1 if count > 2 * self.degree + 1 else None
+        return {name: k for k, name in enumerate(self.party_keys, 1) if k != standby}
+
+
+@dataclass
+class SlotRunner(Generic[SlotT]):
+    """Runs the attempts of one service side by side.
+
+    Attributes
+    ----------
+    wrap
+        Returns the service's message for a slot, an attempt and a message of the MPC.
+    """
+
+    me: NodeId
+    signer: SupportsSigning
+    randomness: Randomness
+    clock: Callable[[], float]
+    slot_type: type[SlotT]
+    wrap: Callable[[SlotT, int, Message], Any]
+    computations: dict[SlotT, Computation] = field(default_factory=dict)
+    _attempts: dict[SlotT, dict[int, Party]] = field(default_factory=dict)
+    _early: dict[NodeId, deque[tuple[SlotT, int, Message]]] = field(
+        default_factory=lambda: defaultdict(lambda: deque(maxlen=_EARLY_MESSAGES_MAX))
+    )
+
+    def open(self, slot: SlotT, computation: Computation) -> None:
+        """Set a slot's computation. From now on, the party joins attempts that others begin."""
+        self.computations[slot] = computation
+        self._attempts.setdefault(slot, {})
+
+    def close(self, slot: SlotT) -> None:
+        """End all attempts of a slot."""
+        self.computations.pop(slot, None)
+        self._attempts.pop(slot, None)
+
+    def advance(self, slot: SlotT) -> list[Effect]:
+        """Begin the attempt of the present window, unless its parties are still computing."""
+        computation, attempts = self.computations[slot], self._attempts[slot]
+        present = computation.attempt_at(self.clock())
+        if present in attempts:
+            return []
+        names = tuple(computation.members(present))
+        for number, party in list(attempts.items()):
+            is_running = party.state.round > 0 and not party.state.is_over
+            if is_running and party.parties == names:
+                return []
+            if not is_running and abs(number - present) > len(computation.party_keys):
+                del attempts[number]
+        return self._begin(slot, present)
+
+    def on_message(
+        self, sender: NodeId, slot: SlotT, attempt: int, message: Message
+    ) -> list[Effect]:
+        """Handle a party's message, and join its attempt if an honest party has begun it."""
+        if attempt in self._attempts.get(slot, ()):
+            return self._drive(slot, attempt, Received(sender, message))
+        self._early[sender].append((slot, attempt, message))
+        if (computation := self.computations.get(slot)) is None:
+            return []
+        distance = abs(attempt - computation.attempt_at(self.clock()))
+        callers = {event.sender for event in self._early_events(slot, attempt)}
+        if distance > len(computation.party_keys) or len(callers) <= computation.degree:
+            return []
+        return self._begin(slot, attempt)
+
+    def on_timer(self, name: str) -> list[Effect]:
+        """Handle a timer that an attempt has set."""
+        slot, attempt, timer = msgspec.json.decode(name, type=tuple[Any, int, str])
+        return self._drive(msgspec.convert(slot, self.slot_type), attempt, TimerFired(timer))
+
+    def _early_events(self, slot: SlotT, attempt: int) -> list[Received]:
+        return [
+            Received(sender, early[2])
+            for sender, queue in self._early.items()
+            for early in queue
+            if early[:2] == (slot, attempt)
+        ]
+
+    def _begin(self, slot: SlotT, attempt: int) -> list[Effect]:
+        computation = self.computations[slot]
+        if self.me not in (members := computation.members(attempt)):
+            return []
+        self._attempts[slot][attempt] = Party(
+            self.me,
+            tuple(members),
+            computation.degree,
+            partial(_run_attempt, computation, tuple(members.values())),
+            signer=self.signer,
+            verify_keys=computation.party_keys,
+            randomness=self.randomness,
+            session=hashlib.sha256(computation.session + b"%d" % attempt).digest()[:16],
+            public=computation.public,
+            timeout_ns=round(computation.timeout_s * 1e9),
+            guard=Guard(computation.disclosures, computation.is_large_enough),
+        )
+        events = [TimerFired(START), *self._early_events(slot, attempt)]
+        return [effect for event in events for effect in self._drive(slot, attempt, event)]
+
+    def _drive(self, slot: SlotT, attempt: int, event: Event) -> list[Effect]:
+        if (party := self._attempts.get(slot, {}).get(attempt)) is None:
+            return []
+        computation = self.computations[slot]
+        effects: list[Effect] = []
+        for effect in party.handle(event):
+            match effect:
+                case Send(to, message):
+                    effects.append(Send(to, self.wrap(slot, attempt, message)))
+                case SetTimer(name, delay_ns):
+                    label = msgspec.json.encode((slot, attempt, name)).decode()
+                    effects.append(SetTimer(label, delay_ns))
+                case Decide(Finished() as outcome):
+                    effects += computation.release(outcome.result)
+                case Decide(Aborted() as outcome) if computation.on_abort is not None:
+                    computation.on_abort(outcome)
+        return effects
+
+
+def _run_attempt(computation: Computation, members: Members, mpc: Engine) -> MpcCoroutine[Any]:
+    prepared = yield from computation.prepare(mpc, members)
+    yield from mpc.verify_and_agree()
+    if prepared.lock is not None:
+        prepared.lock()
+    yield from mpc.check_same_public(prepared.digest)
+    if prepared.compute is None:
+        return prepared.digest
+    return (yield from prepared.compute())
