@@ -170,7 +170,7 @@ def test_a_member_and_the_operator_find_their_plans_and_statements(
     community.store_billing_status(state="failed", detail="shares.csv gives no member a share.")
     server.show(community.anna, watch=ProcessMonitor(community.anna), clock=lambda: NOW_S)
     user.browser.get(server.url)
-    for title in ("Now and today", "Your statements"):
+    for title in ("The plan for today", "Your statements"):
         user.browser.find_element(By.XPATH, f"//summary[.='{title}']").click()
     assert "Discharging 0.8 kW" in user.field("devices").text
     user.browser.find_element(By.XPATH, "//summary[.='Show as a table']").click()
@@ -187,7 +187,7 @@ def test_a_member_and_the_operator_find_their_plans_and_statements(
     server.show(community.dso, watch=ProcessMonitor(community.dso), clock=lambda: NOW_S)
     user.browser.get(server.url)
     user.check_page()
-    assert "home-6" in user.field("plan").text
+    assert "home-6" in user.field("roster").text
     assert "gives no member a share" in user.field("billing").text
     user.follow("May 2026")
     user.check_page()

@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 
 from tests.support.catalogues import SOURCE, source_texts
+from tests.support.web_client import internals
 from veilgrid.errors import SetupError
 from veilgrid.home.setpoint_file import SiteReport
 from veilgrid.i18n import formats
@@ -50,6 +51,22 @@ def test_a_code_has_one_text_and_each_notice_has_the_arguments_of_its_text():
                 assert all(isinstance(value, ast.Constant) for value in node.args), where
                 names = set(re.findall(r"\{(\w+)", node.args[1].value))
                 assert names == {keyword.arg for keyword in node.keywords}, where
+
+
+def test_the_templates_of_a_community_have_no_unmarked_words():
+    untranslated = {"veilgrid", "CSV", "JSON", "kWh", "Home", "Assistant", "api", "processes"}
+    names = ("member", "operator", "administration", "processes", "problem", "community_parts")
+    paths = [p for name in names for p in SOURCE.glob(f"web/templates/{name}*.j2")]
+    paths += [*SOURCE.glob("*/templates/statement*.j2"), *SOURCE.glob("*/templates/accounts.*")]
+    for path in paths:
+        html = re.sub(r"(?s)\{\{.*?\}\}|\{%.*?%\}|\{#.*?#\}", " ", path.read_text(encoding="utf-8"))
+        prose = re.sub(r"(?s)<code>.*?</code>|<[^>]*>", " ", html)
+        assert set(re.findall(r"[A-Za-z]{3,}", prose)) <= untranslated, path.name
+
+
+def test_no_text_names_a_setting_or_an_option():
+    texts = [text for message in source_texts() for text in forms(message.id)]
+    assert [t for t in texts if internals(re.sub(r"%\(\w+\)s|\{\w+(:[^}]*)?\}", "", t))] == []
 
 
 def test_stored_notices_are_translated_and_those_of_other_releases_still_show():

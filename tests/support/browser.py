@@ -134,11 +134,11 @@ class Householder:
             user.field("invitation").send_keys(community.invite("home-2", "home-2"))
             user.check_page()
             user.follow("Continue")
-            assert "fourth" in user.field("parties").text
+            assert "fourth" in user.field("terms").text
             assert self.sees("One approval admits a member")
             user.check_page()
             on_parties()
-            user.follow("Join")
+            user.follow("Join on these terms")
 
     def connect(self, url: str, token: str) -> str:
         """Enter Home Assistant's address and token, and return the text of the answer."""

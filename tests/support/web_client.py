@@ -136,6 +136,17 @@ def text(response: httpx.Response, status: int = 200) -> str:
     return shown
 
 
+def internals(html: str) -> list[str]:
+    """Return what a householder would read of settings' names, options, lists and placeholders.
+
+    Commands and keys, which stand in ``<code>``, are meant to be typed or compared.
+    """
+    prose = unescape(re.sub(r"(?s)<(code|style|script)\b.*?</\1>|<[^>]*>", " ", html))
+    return re.findall(
+        r"\b[a-z]+_[a-z_]+\b|\s--\w+|->|[][{}`]|%\(|\b(?:None|True|False)\b[,)]", prose
+    )
+
+
 async def until(feed: EventFeed, condition: Callable[[], object]) -> None:
     """Wait until ``condition`` holds, checking it again after each event of the feed."""
     async with asyncio.timeout(600), aclosing(feed.stream(0)) as stream:

@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+from contextlib import contextmanager
 from copy import copy
 from datetime import date, timedelta
 from html import unescape
@@ -13,7 +14,7 @@ import pytest
 
 from tests.support.community import veilgrid
 from tests.support.running_community import NOW_S, OFFLINE, TODAY, RunningCommunity
-from tests.support.web_client import TOKEN, application, get, raw_get
+from tests.support.web_client import TOKEN, application, get, internals, raw_get
 from veilgrid.billing.archive import load_period
 from veilgrid.billing.run import bill
 from veilgrid.community.gate_closure import PlanningRun
@@ -21,6 +22,7 @@ from veilgrid.home.devices.mqtt_topics import LiveSetpoint
 from veilgrid.home.devices.readings import Sample
 from veilgrid.home.meters import MeterHistory
 from veilgrid.home.setpoint_file import SetpointFile, SiteReport, setpoints_path
+from veilgrid.i18n.formats import LANGUAGES
 from veilgrid.node.health import StatusRegistry, StatusServer
 from veilgrid.report.statements import accounts_html, statement_html
 from veilgrid.secret import Secret
@@ -59,21 +61,30 @@ def show(folder, page, now_s=NOW_S):
     return response.json(), without_markup(html.text)
 
 
+def diagnostics(folder):
+    return without_markup(get(dashboard(folder), "/diagnostics")[0].text)
+
+
 def without_markup(html):
     return " ".join(unescape(re.sub("<[^>]*>", " ", html)).split())
 
 
-def show_with_status(community, node, page, **status):
-    """Return a page while a process of its host reports this health status."""
+@contextmanager
+def reporting(community, node, **status):
+    """Let a process report this health status."""
     registry = StatusRegistry(node, "operator" if node == "operator" else "site")
     registry.update(**status)
     settings = community.settings(node)
     before = settings.path.read_text()
     with StatusServer(registry, "127.0.0.1:0") as server:
         settings.path.write_text(f'status = "{server.address}"\n{before}')
-        shown = show(settings.deployment_path.parent, page)
+        yield settings.deployment_path.parent
     settings.path.write_text(before)
-    return shown
+
+
+def show_with_status(community, node, page, **status):
+    with reporting(community, node, **status) as folder:
+        return show(folder, page)
 
 
 def test_a_member_sees_the_set_points_and_savings_of_its_plan(original):
@@ -82,22 +93,21 @@ def test_a_member_sees_the_set_points_and_savings_of_its_plan(original):
     saving = (account.cost_alone - account.cost) / 1e6
     assert list(view["month"]["by_day"]) == ["2026-06-16", "2026-06-17", TODAY]
     assert view["month"]["total"] == pytest.approx(3 * saving, abs=1e-4)
-    assert f"Planned saving in June {3 * saving:.2f} EUR Estimate from 3 planned days" in text
-    assert "planned days, against planning alone" in text
+    assert f"Planned saving {3 * saving:.2f} EUR" in text
     assert "the 15 of this month's 18 days that had no plan" in text
     plan, base_kw = view["plan"], 1000 * original.scenario.network.base_mva
     demand_kw = base_kw * original.plan.day.demands(original.plan.outcome.setpoints)[0][2]
     assert plan["grid"]["power_kw"] == pytest.approx(-demand_kw, abs=1e-3)
     assert (plan["interval"], plan["devices"][0]["now_kw"]) == (13, pytest.approx(5.36))
     assert "Solar panels roof-1 Producing 5.4 kW Stops at 20:00" in text
-    assert "The next planning run is today at 13:30 CEST, for Friday, 19 June." in text
+    assert "The plan for Friday, 19 June is made on Thursday, 18 June at 13:30 CEST." in text
     tomorrow, text = show(original.anna, "member?day=2026-06-19")
     assert (tomorrow["plan"]["interval"], tomorrow["previous_day"]) == (None, TODAY)
     assert "Producing 5.4" not in text
 
 
 def test_the_start_page_is_that_of_the_hosts_role_unless_results_are_saved(original, folder):
-    for host, words in ((original.anna, "Now and today"), (original.dso, "Who is missing")):
+    for host, words in ((original.anna, "Measured today"), (original.dso, "To do")):
         home, plans = get(dashboard(host), "/", "/plans")
         assert words in home.text
         assert "No day is planned yet" not in home.text + plans.text
@@ -148,43 +158,44 @@ def test_the_operator_sees_payments_absences_totals_and_bills(original):
     days = np.array([3, 3, 3, 3, 3, 2])
     month = [row["month_payment"] for row in view["members"]]
     assert month == pytest.approx(days * list(payments.values()))
-    assert "Today is planned for 5 of 6 sites" in text
-    assert f"home-6 Left out of the plan {OFFLINE}" in text
+    assert "5 of 6 sites are planned" in text
+    assert "ben home-6 Left out of the plan" in text
+    assert f"home-6: {OFFLINE}" in text
+    assert f"Anna Example home-1 Active {view['roster'][0]['total']:.2f} EUR" in text.replace(
+        "−", "-"
+    )
     expected, (period,) = original.bill.to_dict(), view["periods"]
     assert all(period[key] == expected[key] for key in ("total", "saving", "shared_kwh"))
     assert (period["estimated"], view["unbilled_months"]) == (["home-2"], [])
     view, text = show(original.dso, "operator", NOW_S + 20 * DAY_S)
-    assert "Today has no plan" in text
-    assert "June 2026 Not billed yet" in text
+    assert "There is no plan, so" in text
+    assert "June 2026 is not billed yet" in text
 
 
 def test_the_operator_sees_who_is_missing_now_and_why(community):
     missing = {"coop2-party": "coop2-party: not reachable"}
     view, text = show_with_status(community, "operator", "operator", missing=missing)
     assert [(a["name"], a["reason"]) for a in view["missing"]] == [("coop2-party", "not reachable")]
-    assert "reports no missing member" not in text
+    assert "coop2-party is missing since" in text
 
 
 def test_a_member_that_goes_offline_after_planning_is_shown_as_missing_now(community):
     community.store_result("operator", PlanningRun(0.0, TODAY, "12:00"), warnings=["no prices"])
-    planned = "When today was re-planned at 12:00 No site was left out."
-    assert "Now, at 13:20 Unknown, because" in show(community.dso, "operator")[1]
+    assert "So it is unknown who is offline." in show(community.dso, "operator")[1]
     text = show_with_status(community, "operator", "operator", warnings=("no prices",))[1]
-    assert "No prices." in text
-    assert "Now, at 13:20 The operator's process reports no missing member." in text
-    assert f"it notices an offline member only at a planning run. {planned}" in text
-    warnings = ("no prices", "ben-site is offline")
-    text = show_with_status(community, "operator", "operator", warnings=warnings)[1]
-    assert f"Now, at 13:20 ben-site is offline. {planned}" in text
-    problems = {"connections": "ben-site is offline"}
-    for node, page in (("operator", "operator?day=2026-06-17"), ("anna-site", "member")):
-        text = show_with_status(community, node, page, service_warnings=problems)[1]
-        assert "Connections: ben-site is offline." in text
+    assert "Nothing needs your attention" in text
+    assert "Technical details (1) no prices." in text
+    problems = {"connections": "anna-site, coop2-party are offline"}
+    text = show_with_status(community, "operator", "operator", service_warnings=problems)[1]
+    assert "2 things need your attention To do Offline: Anna Example Ask" in text
+    assert "coop2-party is missing" in text
+    text = show_with_status(community, "anna-site", "member", service_warnings=problems)[1]
+    assert "This computer cannot reach all computers of the community." in text
 
 
 def test_planned_amounts_are_not_owed_where_the_community_bills_by_sharing_key(community):
     for folder, page, note in (
-        (community.dso, "operator", "Nobody owes these amounts"),
+        (community.dso, "operator", "Members pay what their statements say instead"),
         (community.anna, "member", "Only your statement says what you owe"),
     ):
         assert note in show(folder, page)[1]
@@ -194,7 +205,7 @@ def test_planned_amounts_are_not_owed_where_the_community_bills_by_sharing_key(c
         path.write_text(f'community_price = "18 ct/kWh"\n{path.read_text()}')
         text = show(folder, page)[1]
         assert note in text
-    assert "not billed at this price: your statement uses the community price of 18 ct/kWh" in text
+    assert "not billed at this price: your statement uses the community's price" in text
 
 
 def test_charts_have_a_scale_and_show_consumption_below_zero(community):
@@ -227,8 +238,8 @@ def test_a_member_sees_live_set_points_while_they_are_fresh(community):
         ("local", 4.9),
         ("live", 0.8),
     ]
-    assert "Expected: producing 4.9 kW Controls itself (planned: producing 5.4 kW)." in text
-    assert "Discharging 0.8 kW Adjusted by live control (planned: idle)." in text
+    assert "Expected: Producing 4.9 kW Controls itself. Planned: Producing 5.4 kW" in text
+    assert "Discharging 0.8 kW Adjusted by live control. Planned: Idle" in text
     assert "what your devices were told or expected to do at 13:19:55" in text
     assert not show(community.anna, "member?day=2026-06-19")[0]["live_at"]
     assert "Solar panels roof-1 Producing 5.4 kW" in show(community.anna, "member", NOW_S + 60)[1]
@@ -245,8 +256,8 @@ def test_a_member_sees_its_grid_reading_and_the_notices_of_its_controller(commun
     SetpointFile(community.settings("anna-site")).update(held, NOW_S, sites)
     view, text = show(community.anna, "member")
     assert view["measured"] == {"grid_kw": -1.25, "time": "2026-06-18T13:18:50+02:00"}
-    assert "Measured at 13:18: feeding in 1.2 kW" in text
-    assert "Told to keep its charge (planned: idle)." in text
+    assert "Measured at 13:18: Feeding in 1.2 kW" in text
+    assert "Told to keep its charge." in text
     assert notice in text
     assert notice not in show(community.anna, "member", NOW_S + 60)[1]
 
@@ -281,6 +292,63 @@ def test_a_member_sees_what_it_saved_against_staying_alone(community):
     assert f"Extra cost of {-entry['saving_against_alone']:.2f} EUR against staying alone" in text
 
 
+def test_a_member_sees_its_measured_day_and_an_estimate_of_the_months_money(community):
+    """From 10:00 to 12:00 on two days, the roof gives 3 kW; the home uses 1 kW from 08:00."""
+    view, text = show(community.anna, "member")
+    assert view["measured_month"] is None
+    assert "There are no readings of this month yet." in text
+    history, midnight_s = MeterHistory(community.settings("anna-site")), NOW_S - 800 * 60
+    for day_s in (midnight_s - 5 * DAY_S, midnight_s):  # The earlier day has no plan.
+        for quarter in range(4 * 8, 4 * 13 + 1):
+            roof_kw = 3.0 * (4 * 10 <= quarter < 4 * 12)
+            values = [("", "grid_kw", 1 - roof_kw), ("roof-1", "kw", roof_kw)]
+            values += [("battery-1", "kw", 0.0)]
+            history.add("home-1", [Sample(*value, day_s + 900 * quarter) for value in values])
+    history.save()
+    view, text = show(community.anna, "member")
+    day, month = view["measured_day"], view["measured_month"]
+    curves = [day[name][28:56:4] for name in ("grid_kw", "generation_kw", "consumption_kw")]
+    assert curves == [
+        [None, 1, 1, -2, -2, 1, None],
+        [None, 0, 0, 3, 3, 0, None],
+        [None, 1, 1, 1, 1, 1, None],
+    ]
+    buy, sell = community.scenario.buy / 1e3, community.scenario.sell / 1e3
+    assert day["price_per_kwh"] == pytest.approx(np.repeat(buy, 4))
+    cost = 2 * (buy[[8, 9, 12]].sum() - 2 * sell[[10, 11]].sum())
+    assert (month["drawn_kwh"], month["fed_in_kwh"], month["hours"]) == (6, 8, 10)
+    assert month["tariff_cost"] == pytest.approx(cost, abs=1e-4)
+    assert f"{cost:.2f} EUR Estimated cost before sharing, fees and VAT" in text
+    assert "Readings cover only 2 % of the month so far." in text
+    totals = community.bill.statements[0].totals
+    assert f"neighbours {(totals.received + totals.supplied) / 1e6:,.1f} kWh May 2026" in text
+
+
+def test_no_internal_message_reaches_a_householder_in_any_language(community):
+    marker = "canary_setting: ['home-4'] -> '0.03 EUR/kWh' is read as 30"
+    turn = PlanningRun(0.0, TODAY, "12:00")
+    community.store_result("anna-site", turn, status="left_out", reason=marker, warnings=[marker])
+    community.store_setpoints(NOW_S)
+    bill_path = community.anna / "plans/bills/2026-05/bill.json"
+    remarks = {"remarks": [{"where": "x", "problem": marker, "advice": ""}]}
+    bill_path.write_text(json.dumps(json.loads(bill_path.read_text()) | remarks))
+    (community.anna / "state/anna-site/plans/2026-06-17.json").write_text("[{")
+    rules = community.anna / "deployment.toml"
+    rules.write_text(f'community_price = "dynamic"\nservice_offset = 750\n{rules.read_text()}')
+    services = dict.fromkeys(("disk", "live_sums", "readings_2026-05-01", "other"), marker)
+    status = {"service_warnings": services, "service_failures": {"bills": marker}}
+    with reporting(community, "anna-site", **status):
+        app = dashboard(community.anna)
+    for language in LANGUAGES:
+        pages = get(app, *(f"{path}?lang={language}" for path in ("/member", f"{STATEMENT}.html")))
+        assert [internals(page.text) for page in pages] == [[], []]
+    assert "Mai 2026" in pages[0].text
+    assert "1. Mai 2026 bis 31. Mai 2026" in pages[1].text
+    (details,) = get(app, "/diagnostics")
+    assert without_markup(details.text).count(marker) == 8
+    assert internals(details.text)
+
+
 def test_set_points_are_written_at_intervals_and_when_a_mode_changes(community):
     settings, stored = community.settings("anna-site"), []
     file, steps = SetpointFile(settings), [(0, "live"), (5, "live"), (16, "live"), (17, "local")]
@@ -295,7 +363,7 @@ def test_the_operator_sees_the_billing_run_and_the_verdict_of_the_ac_power_flow(
     community.store_result("operator", PlanningRun(0.0, TODAY), ac_check=check)
     community.store_billing_status(state="running")
     text = show(community.dso, "operator")[1]
-    assert "passed, with voltages of 98.1 to 102.0 % of nominal and a highest loading of 64" in text
+    assert "Voltages are 98.1 to 102.0 % of nominal. The highest loading is 64" in text
     assert "May 2026, correction Being billed The computing parties have been" in text
     community.store_result("operator", PlanningRun(0.0, TODAY), ac_check={"passed": False})
     community.store_billing_status(state="failed", detail="The disk is full.")
@@ -303,7 +371,7 @@ def test_the_operator_sees_the_billing_run_and_the_verdict_of_the_ac_power_flow(
     view, text = show(community.dso, "operator")
     assert (view["is_planned"], view["unbilled_months"]) == (False, [])
     assert "The network cannot carry the last plan" in text
-    assert "Billing has failed for May 2026." in text
+    assert "Billing has failed for May 2026 The disk is full." in text
     assert "May 2026 Failed The disk is full." in text
 
 
@@ -313,10 +381,11 @@ def test_a_failed_replan_keeps_the_earlier_plan(community):
     community.store_result("operator", turn, status="infeasible")
     view, text = show(community.anna, "member")
     assert view["plan"]["interval"] == 13
-    assert f"({reason}). Your devices keep the plan below." in text
+    assert "have an error. Your devices keep the earlier plan." in text
+    assert reason in diagnostics(community.anna)
     view, text = show(community.dso, "operator")
     assert view["is_planned"]
-    assert "The re-plan at 12:00 failed: no plan keeps all limits" in text
+    assert "The re-plan at 12:00 failed Cause: no plan keeps all limits" in text
     view, text = show(community.anna, "member", NOW_S + 3 * DAY_S)
     assert view["plan"] is None
     assert "Your devices are under their own control" in text
@@ -327,7 +396,7 @@ def test_a_member_learns_what_its_devices_do_after_a_failed_run(community, statu
     reason = "no plan meets the lower voltage limit at bus a in 1 interval"
     for day, notice in (
         (TODAY, "Your devices follow the schedule below."),
-        (later := str(date.fromisoformat(TODAY) + timedelta(3)), f"plans alone ({reason})."),
+        (later := str(date.fromisoformat(TODAY) + timedelta(3)), "your home plans alone."),
     ):
         turn = PlanningRun(0.0, day, "12:00" * (day == TODAY))
         community.store_result("anna-site", turn, status=status, reason=reason)
@@ -355,8 +424,9 @@ def test_a_member_sees_the_warnings_of_its_bill(community):
     path = community.anna / "plans/bills/2026-05/bill.json"
     warning = {"where": "the statement", "problem": "differs from <your> readings", "advice": ""}
     path.write_text(json.dumps(json.loads(path.read_text()) | {"remarks": [warning]}))
-    (page,) = get(dashboard(community.anna), "/member")
-    assert "differs from &lt;your&gt; readings" in page.text
+    page, details = get(dashboard(community.anna), "/member", "/diagnostics")
+    assert "differs from &lt;your&gt; readings" in details.text
+    assert "Ask the operator about them before you pay." in page.text
     assert "Your statements (1 warning)" in without_markup(page.text)
 
 
@@ -382,9 +452,10 @@ def test_damaged_files_are_named_and_the_rest_is_shown(community):
     (community.anna / "plans/bills/2026-05/bill.json").write_text("{}")
     view, text = show(community.anna, "member")
     assert len(view["problems"]) == len(view["month"]["by_day"]) == 2
-    assert "state/anna-site/plans/2026-06-17.json cannot be read" in text
+    assert "Some files cannot be read" in text
+    assert "state/anna-site/plans/2026-06-17.json cannot be read" in diagnostics(community.anna)
     assert "Producing 5.4 kW" in text
-    assert str(community.anna) not in text
+    assert str(community.anna) not in diagnostics(community.anna)
 
 
 def test_the_privacy_notes_follow_from_the_deployment(community):
@@ -418,4 +489,4 @@ def test_a_deployment_that_plans_a_single_day(original, tmp_path, scheme):
     assert view["plan"]["grid"]["power_kw"] == pytest.approx(expected)
     assert ("Masking is not encryption" in text) == (scheme == "masked")
     assert "not billed" not in text
-    assert "failed the AC power flow check" in show(folder, "operator")[1]
+    assert "failed the check of the network" in show(folder, "operator")[1]

@@ -2,26 +2,38 @@
 
 import re
 import time
+from datetime import date, timedelta
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from tests.support.changing_community import ChangingCommunity, create_hosts
-from tests.support.web_client import TOKEN, Browser, application, text
+from tests.support.web_client import TOKEN, Browser, application, internals, text
 from veilgrid.admin.founding import founding_record
 from veilgrid.admin.members import join
 from veilgrid.admin.members.admission import Admission, install_admission, make_admission
-from veilgrid.admin.members.descriptions import community_id
+from veilgrid.admin.members.descriptions import RISKS, community_id
 from veilgrid.admin.members.host import Host
 from veilgrid.admin.members.invitations import decode_invitation, encode_invitation
 from veilgrid.admin.members.port import Response
+from veilgrid.billing.terms import BillingTerms, Member
+from veilgrid.community.billing.bill_messages import Account, BillJob, BillSlot
+from veilgrid.community.billing.bill_status import RunStatus
+from veilgrid.community.billing.periods import recent_periods
+from veilgrid.community.billing.slots import terms_topic
+from veilgrid.community.daily.billing_rules import billing_rules
 from veilgrid.community.flexibility.status import FirmStatement, OperatorView
 from veilgrid.community.log.folder import export, log_id
-from veilgrid.community.state import FLEXIBILITY
+from veilgrid.community.log.view import Decision
+from veilgrid.community.state import BILLING_STATUS, FLEXIBILITY
 from veilgrid.control.flexibility.terms import DURATIONS_S
 from veilgrid.errors import SetupError
+from veilgrid.grid.horizon import Horizon
 from veilgrid.secret import Secret
 from veilgrid.web.app import create_home_app
+from veilgrid.web.host import HostFiles
+from veilgrid.web.member.visibility import visibility
 from veilgrid.web.middleware import Token
 from veilgrid.web.processes import ProcessMonitor
 from veilgrid.web.rendering import Home
@@ -68,7 +80,13 @@ def test_a_household_is_invited_joins_and_is_approved_on_the_pages(community):
     for party in community.state().charters[0].charter.parties:
         assert party.verify_key[:32] in parties
     assert community_id(log_id(Host.open(community.dso).main)) in parties
-    assert "2 organisations have to approve" in parties
+    assert "Approvals for a new member 2" in parties
+    assert "Network fee on shared energy 3 ct/kWh" in parties
+    assert "could read your data" not in parties
+    assert not internals(pages[-1].text)
+    assert not re.search(
+        "[0-9a-f]{32}", re.sub(r"(?s)<details.*</details>|<[^>]*>", "", pages[-1].text)
+    )
     assert not list(folder.iterdir())
     (shown,) = re.findall(r'name="community" value="(\w+)"', pages[-1].text)
     assert "Another invitation" in step(422, action="join", community="other")
@@ -150,11 +168,65 @@ def test_a_member_sees_a_coming_change_of_the_rules(community):
     change = community.call("charter", "set", "dso", "network_fee=5 ct/kWh")
     community.approve(change, "coop", "third")
     community.world.run(60)
-    shown = text(
-        dashboard(community.home / "anna", lambda: community.state().time_s).get("/member")
-    )
+    member = dashboard(community.home / "anna", lambda: community.state().time_s)
+    shown = text(page := member.get("/member"))
     assert "The community's rules change on" in shown
-    assert '"3 ct/kWh" -> "5 ct/kWh"' in shown
+    assert "Network fee on shared energy 5 ct/kWh, instead of 3 ct/kWh Approved by" in shown
+    assert not internals(page.text)
+    assert '"3 ct/kWh" -> "5 ct/kWh"' in text(member.get("/diagnostics"))
+    operator = dashboard(community.dso, lambda: community.state().time_s)
+    assert "5 ct/kWh statt 3 ct/kWh" in text(operator.get("/administration?lang=de"))
+
+
+def test_each_risky_rule_has_a_warning_in_plain_words(community):
+    deployment = community.state().deployment_on(community.state().today)
+    risky = {"hosted_members": ("home-4",), "substation_meter": "site-1", "signal_noise_kw": 0.0}
+    risky |= {"partial_meter_files": True, "compare_offers": True, "signal_period_s": 1.0}
+    assert RISKS.keys() - risky.keys() == {"members.csv", "attested"}, "the terms name the table"
+    usual = visibility(deployment, None, "en").warnings
+    for key, value in risky.items():
+        changed = visibility(msgspec.structs.replace(deployment, **{key: value}), None, "en")
+        (warning,) = set(changed.warnings) - set(usual)
+        assert not internals(warning)
+
+
+def test_a_member_is_told_if_one_organisation_could_read_its_data(community, monkeypatch):
+    state, member = community.state(), dashboard(community.home / "anna")
+    assert "could read your data" not in text(member.get("/member"))
+    name = state.charters[0].charter.operator.organisation
+    monkeypatch.setattr("veilgrid.admin.terms._parties_by_organisation", lambda _: {name: 4})
+    page = member.get("/member").text
+    assert f"{name} could read your data" in page.partition("<details")[0]
+    assert "The data themselves, unless" not in page
+    assert "as long as the operator is honest" not in page
+
+
+def test_a_member_and_the_operator_are_told_whose_readings_a_bill_waits_for(community, monkeypatch):
+    """The parties have opened the bill of the last period, and nobody has sent an input."""
+    state = community.state()
+    period = [*recent_periods(state, date.fromisoformat(state.today))][-2]
+    horizon = Horizon(start=f"{period.first}T00:00:00+00:00", interval_minutes=60, interval_count=1)
+    terms = BillingTerms(
+        horizon=horizon,
+        members=(Member("home-1", 1.0, 0, 1),),
+        buy=(0.3,),
+        sell=(0.1,),
+        **billing_rules(period.deployment),
+    )
+    job = BillJob(terms=terms, accounts={"home-1": Account("anna-site", "home-1")})
+    member = dashboard(community.home / "anna", lambda: state.time_s)
+    assert "waits for your meter readings" not in text(member.get("/member"))
+    decision = {
+        terms_topic(BillSlot(period.label, 0)).key: Decision(msgspec.msgpack.encode(job), 1)
+    }
+    monkeypatch.setattr(HostFiles, "log_state", lambda *_: replace(state, decisions=decision))
+    title = f"{period.first:%B %Y}"
+    assert f"The bill for {title} waits for your meter readings." in text(member.get("/member"))
+    last_day = str(period.end - timedelta(1))
+    status = RunStatus(first_day=period.label, last_day=last_day, state="waiting")
+    Host.open(community.dso).main.state.save(BILLING_STATUS, {period.label: status})
+    shown = text(dashboard(community.dso, lambda: state.time_s).get("/operator"))
+    assert f"The bill for {title} lacks the readings of anna " in shown
 
 
 def test_the_operator_sees_the_firm_flexibility_of_this_quarter_hour(community):

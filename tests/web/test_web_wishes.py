@@ -26,8 +26,7 @@ from veilgrid.home.setpoint_file import SetpointFile
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.secret import Secret
 from veilgrid.web.app import create_home_app
-from veilgrid.web.language import translate
-from veilgrid.web.member_home import advise
+from veilgrid.web.member.home import advise
 from veilgrid.web.middleware import Token
 from veilgrid.web.rendering import Home
 
@@ -256,5 +255,3 @@ def test_the_german_page_is_complete(folder):
     assert "Battery reserve" in browser.get("/member").text
     browser.get("/member?lang=de")
     assert "Batteriereserve" in browser.get("/member").text
-    sentence = "Controls itself (planned: charging 2.5 kW). Unknown."
-    assert translate("de", sentence) == "Regelt sich selbst (geplant: lädt 2,5 kW). Unknown."

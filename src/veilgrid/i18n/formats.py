@@ -75,6 +75,13 @@ def format_amount(language: str, value: float, unit: str = "", digits: int | Non
     return f"{text}\N{NO-BREAK SPACE}{unit}" if unit else text
 
 
+def format_price(language: str, per_kwh: float, currency: str, digits: int | None = None) -> str:
+    """Format a price of energy, in cents if the currency is the euro; ``digits`` are of a cent."""
+    if currency == "EUR":
+        return format_amount(language, 100 * per_kwh, "ct/kWh", digits)
+    return format_amount(language, per_kwh, f"{currency}/kWh", digits and digits + 2)
+
+
 def format_date(language: str, day: date | str, style: DateStyle = "day") -> str:
     """Format a date, or the date of a text in ISO 8601; a text may also name only a month."""
     if isinstance(day, str):

@@ -7,47 +7,30 @@ been archived; after that it can only be corrected.
 
 from collections import Counter
 from collections.abc import Collection, Sequence
-from datetime import date, timedelta
 from functools import cache
 from os import PathLike
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
 
 from veilgrid.billing.archive import ClosedBill, close_period
+from veilgrid.billing.protocol import OUT_OF_RANGE
 from veilgrid.billing.statements import (
     ITEMS,
     Bill,
     Statement,
     line_vat_percent,
     metering_points,
-    saving_baseline,
     vat_by_rate,
 )
 from veilgrid.billing.terms import BillingTerms
 from veilgrid.billing.totals import MICRO
 from veilgrid.grid.horizon import Horizon
+from veilgrid.i18n.catalogue import install_language
+from veilgrid.i18n.formats import format_amount, format_period
 from veilgrid.invoicing.documents import has_mean_prices
 from veilgrid.tables.reader import csv_text
-
-LABELS: Final = {
-    "grid_import": "Bought from the grid",
-    "received": "Bought from the community",
-    "supplied": "Sold to the community",
-    "grid_export": "Sold to the grid",
-    "network_fee": "Network fee on shared energy",
-    "membership_fee": "Membership fee",
-    "flexibility": "Shifted on the grid operator's request",
-    "rounding": "Rounding",
-}
-KEY_DESCRIPTIONS: Final = {
-    "pro-rata": "in proportion to what each member drew",
-    "static": "by each member's agreed share, and what a member could not use went to the grid",
-    "hybrid": "by each member's agreed share, and any rest in proportion to remaining demand",
-    "repeated": "by each member's agreed share, repeatedly, until none was left or needed",
-}
-"""How each sharing key allocates the feed-in, as a phrase for the statements."""
 
 
 def save_bill(
@@ -68,43 +51,31 @@ def save_bill(
     return close_period(bill, Path(folder), render_files, same_person)
 
 
-def render_files(bill: Bill) -> dict[str, bytes]:
-    """Return the HTML and CSV files of a bill by relative path."""
-    files = {"accounts.html": accounts_html(bill), "accounts.csv": accounts_csv(bill)}
+def render_files(bill: Bill, language: str = "en") -> dict[str, bytes]:
+    """Return the HTML and CSV files of a bill by relative path; ``language`` is that of HTML."""
+    files = {"accounts.html": accounts_html(bill, language), "accounts.csv": accounts_csv(bill)}
     for statement in bill.statements:
-        files[f"statements/{statement.file_stem}.html"] = statement_html(statement, bill.terms)
-        files[f"statements/{statement.file_stem}.csv"] = statement_csv(statement, bill.terms)
+        stem = f"statements/{statement.file_stem}"
+        files[f"{stem}.html"] = statement_html(statement, bill.terms, language)
+        files[f"{stem}.csv"] = statement_csv(statement, bill.terms)
     return {name: text.encode() for name, text in files.items()}
 
 
 def period_text(
-    horizon: Horizon, first: int = 0, end: int | None = None, *, is_short: bool = False
+    horizon: Horizon,
+    first: int = 0,
+    end: int | None = None,
+    *,
+    is_short: bool = False,
+    language: str = "en",
 ) -> str:
-    """Return a span of intervals in words, for example ``1 June 2026 to 30 June 2026``.
-
-    With ``is_short``, a whole calendar month is written as ``June 2026``, and a part of it as
-    ``8 to 14 June 2026``.
-    """
-    times = [horizon.local_time(interval) for interval in (first, end or horizon.interval_count)]
-    if any(f"{time:%H%M}" != "0000" for time in times):
-        return " to ".join(f"{time.day} {time:%B %Y, %H:%M}" for time in times)
-    return days_text(times[0].date(), times[1].date() - timedelta(days=1), is_short=is_short)
-
-
-def days_text(first: date, last: date, *, is_short: bool = False) -> str:
-    """Return a span of days in words. With ``is_short``, a month is not named twice."""
-    if is_short and first < last and first.replace(day=1) == last.replace(day=1):
-        is_whole = first.day == (last + timedelta(days=1)).day == 1
-        return f"{first:%B %Y}" if is_whole else f"{first.day} to {last.day} {last:%B %Y}"
-    return " to ".join(f"{day.day} {day:%B %Y}" for day in dict.fromkeys([first, last]))
-
-
-def _with_minus_sign(text: str) -> str:
-    return text.replace("-", "\N{MINUS SIGN}")
+    """Return a span of intervals in words; see :func:`~veilgrid.i18n.formats.format_days`."""
+    start, stop = horizon.local_time(first), horizon.local_time(end or horizon.interval_count)
+    return format_period(language, start, stop, is_short=is_short)
 
 
 @cache
-def _environment() -> Environment:
+def _environment(language: str) -> Environment:
     environment = Environment(
         loader=PackageLoader("veilgrid.report"),
         autoescape=True,
@@ -112,34 +83,33 @@ def _environment() -> Environment:
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    environment.filters["money"] = lambda cents: _with_minus_sign(f"{cents / 100:z,.2f}")
-    environment.filters["kwh"] = lambda millionths: _with_minus_sign(f"{millionths / MICRO:z,.2f}")
-    environment.filters["price"] = lambda price: _with_minus_sign(f"{price:z,.4f}")
+    install_language(environment, language)
+    environment.filters["money"] = lambda cents: format_amount(language, cents / 100)
+    environment.filters["kwh"] = lambda millionths: format_amount(language, millionths / MICRO)
     return environment
 
 
-def statement_html(statement: Statement, terms: BillingTerms) -> str:
+def statement_html(statement: Statement, terms: BillingTerms, language: str = "en") -> str:
     """Return a member's statement as one self-contained page."""
     member = next(member for member in terms.members if member.name == statement.member)
     is_partial = member.end - member.first < terms.horizon.interval_count
-    template = _environment().get_template("statement.html.j2")
+    membership = period_text(terms.horizon, member.first, member.end, language=language)
+    template = _environment(language).get_template("statement.html.j2")
     return template.render(
         statement=statement,
         terms=terms,
-        period=period_text(terms.horizon),
-        membership=period_text(terms.horizon, member.first, member.end) if is_partial else "",
+        period=period_text(terms.horizon, language=language),
+        membership=membership if is_partial else "",
         lines=[line for line in statement.lines if line.cents or line.quantity >= 0.005],
         vat_amounts=[vat for vat in vat_by_rate(statement.lines, terms) if vat.percent],
         line_vat_percent=lambda line: line_vat_percent(line, terms),
-        baseline=saving_baseline(terms),
         has_mean_prices=has_mean_prices(terms, member),
         metering_points=metering_points(statement, member),
-        labels=LABELS,
-        key_description=KEY_DESCRIPTIONS[terms.key],
+        is_out_of_range=statement.missing == OUT_OF_RANGE,
     )
 
 
-def accounts_html(bill: Bill) -> str:
+def accounts_html(bill: Bill, language: str = "en") -> str:
     """Return the operator's table as one self-contained page."""
     sums = {item: sum(statement.cents(item) for statement in bill.statements) for item in ITEMS}
     vat_sums: Counter[tuple[bool, float]] = Counter()
@@ -147,17 +117,14 @@ def accounts_html(bill: Bill) -> str:
         for vat in vat_by_rate(statement.lines, bill.terms):
             if vat.percent:
                 vat_sums[vat.is_credit, vat.percent] += vat.vat_cents
-    template = _environment().get_template("accounts.html.j2")
+    template = _environment(language).get_template("accounts.html.j2")
     return template.render(
         bill=bill,
         warnings=bill.remarks,
         terms=bill.terms,
-        period=period_text(bill.terms.horizon),
+        period=period_text(bill.terms.horizon, language=language),
         sums=sums,
         vat_sums=sorted(vat_sums.items()),
-        baseline=saving_baseline(bill.terms),
-        key_description=KEY_DESCRIPTIONS[bill.terms.key],
-        labels=LABELS,
     )
 
 

@@ -48,9 +48,9 @@ from veilgrid.web.forms.administration import administer, administration_page, u
 from veilgrid.web.forms.fields import text_of
 from veilgrid.web.forms.joining import join_step, joining_page
 from veilgrid.web.forms.login import change, log_in, login_page, media_type, read_form
-from veilgrid.web.forms.wishes import change_wishes, member_page
+from veilgrid.web.forms.wishes import change_wishes, diagnostics_page, member_page
 from veilgrid.web.jobs import Job, JobQueue, QueueFull, parse_job_request
-from veilgrid.web.member import member_view
+from veilgrid.web.member.view import member_view
 from veilgrid.web.middleware import (
     HEADERS,
     METER_FILES_ROUTE,
@@ -149,10 +149,14 @@ def create_home_app(
     *,
     is_exposed: bool = False,
     clock: Callable[[], float] = time.time,
+    watch: ProcessMonitor | None = None,
 ) -> Starlette:
-    """Build a member's own pages. With ``is_exposed``, a local browser has to log in too."""
+    """Build a member's own pages. With ``is_exposed``, a local browser has to log in too.
+
+    ``watch`` takes the place of the monitor of the member's folder.
+    """
     limits = ServerLimits()
-    monitor = ProcessMonitor(home.folder) if home.joined.is_set() else None
+    monitor = watch or (ProcessMonitor(home.folder) if home.joined.is_set() else None)
     state = AppState(
         Catalogue(home.folder), EventFeed(), limits, None, None, HEARTBEAT_S, monitor, clock, home
     )
@@ -226,6 +230,7 @@ def _member_routes() -> list[Route]:
     return [
         Route("/member", _member),
         Route("/member", change(change_wishes), methods=["POST"]),
+        Route("/diagnostics", diagnostics_page),
         Route("/login", login_page),
         Route("/login", log_in, methods=["POST"]),
         Route("/bills/{name:path}", _bill_file),
@@ -310,7 +315,9 @@ def _error_response(
 ) -> Response:
     if _is_api(request):
         return _json({"findings": list(findings)}, status)
-    return render_page(request, "problem.html.j2", ErrorPage(title, list(findings)), status)
+    return render_page(
+        request, "problem.html.j2", ErrorPage(title, list(findings)), status, status_code=status
+    )
 
 
 async def _on_http_error(request: Request, error: Exception) -> Response:
@@ -486,7 +493,10 @@ def _health(request: Request) -> Response:
     waiting = 0
     if state.jobs is not None:
         waiting = sum(job.status == "queued" for job in state.jobs.all().jobs)
-    return _json(Health("ok", waiting, state.stream_count))
+    status = state.monitor.site_status() if state.home and state.monitor else "ok"
+    # A watchdog restarts the process after a 503, which would not bring back a missing peer.
+    code = 503 if status in ("failed", "down") else 200
+    return _json(Health(status, waiting, state.stream_count), code)
 
 
 def _version(_request: Request) -> Response:

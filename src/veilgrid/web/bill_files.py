@@ -32,23 +32,23 @@ def bill_file(host: HostFiles, url: str) -> str | bytes:
     for bills in host.periods():
         for closed in bills:
             name = url.removeprefix(f"{host.bill_url(closed)}/")
-            if (content := _render(closed.bill, name)) is not None:
+            if (content := _render(closed.bill, name, host.language)) is not None:
                 return content
     raise NotFound(url)
 
 
-def _render(bill: Bill, name: str) -> str | bytes | None:
+def _render(bill: Bill, name: str, language: str) -> str | bytes | None:
     if name == TERMS_FILE:
         return encode_json(bill.terms)
     # A member's host holds only its own statement, which does not make a table of accounts.
     if name in ("accounts.html", "accounts.csv") and len(bill.statements) == len(
         bill.terms.members
     ):
-        return accounts_html(bill) if name.endswith("html") else accounts_csv(bill)
+        return accounts_html(bill, language) if name.endswith("html") else accounts_csv(bill)
     for statement in bill.statements:
         match name.removeprefix(f"statements/{statement.file_stem}"):
             case ".html":
-                return statement_html(statement, bill.terms)
+                return statement_html(statement, bill.terms, language)
             case ".csv":
                 return statement_csv(statement, bill.terms)
             case ".json":

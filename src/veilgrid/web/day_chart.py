@@ -1,12 +1,15 @@
 """The geometry of small step charts over one day, which pages draw as SVG without any script."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from itertools import zip_longest
 from typing import Final
 
 import msgspec
 
 from veilgrid.grid.horizon import Horizon
 
+Series = Sequence[float | None]
+"""The value of each interval; None is a gap."""
 _TICK_COUNT: Final = 4
 _LABEL_HEIGHT: Final = 20
 """The height of a label on the vertical scale, in percent of the chart's height."""
@@ -57,25 +60,37 @@ def time_axis(horizon: Horizon, position: float | None) -> TimeAxis:
     )
 
 
-def step_paths(values: Sequence[float], *other_series: Sequence[float]) -> StepPaths:
+def stacked_on(values: Series, base: Series) -> list[float]:
+    """Return the sum of the positive parts of two series; ``base`` may be empty."""
+    pairs = zip_longest(values, base)
+    return [sum(max(value or 0.0, 0.0) for value in pair) for pair in pairs]
+
+
+def step_paths(values: Series, *other_series: Series) -> StepPaths:
     """Return the paths of a series, on a scale that includes zero and any further series."""
-    everything = [0.0, *values, *(value for series in other_series for value in series)]
-    high, low = max(everything), min(everything)
-    span = high - low
+    known = [value for series in (values, *other_series) for value in series if value is not None]
+    high, low = max([0.0, *known]), min([0.0, *known])
+    span, width = high - low, 100 / len(values)
 
     def height(value: float) -> float:
         return round(2 + 96 * (high - value) / span, 1) if span > 1e-3 else 98.0
 
-    def outline(series: Sequence[float]) -> str:
-        width = 100 / len(series)
-        return "".join(f"V{height(v)}H{(i + 1) * width:.2f}" for i, v in enumerate(series))
+    def area(bound: Callable[[float, float], float]) -> str:
+        heights = (height(bound(value or 0.0, 0.0)) for value in values)
+        steps = "".join(f"V{y}H{(index + 1) * width:.2f}" for index, y in enumerate(heights))
+        return f"M0 {zero}{steps}V{zero}Z"
 
-    zero = height(0.0)
+    zero, line = height(0.0), ""
+    for index, value in enumerate(values):
+        if value is not None:
+            is_first = index == 0 or values[index - 1] is None
+            line += f"M{index * width:.2f} " if is_first else "V"
+            line += f"{height(value)}H{(index + 1) * width:.2f}"
     extremes = [value for value in (high, low) if abs(height(value) - zero) >= _LABEL_HEIGHT]
     return StepPaths(
-        line=f"M0 {height(values[0])}{outline(values)}",
-        above=f"M0 {zero}{outline([max(value, 0.0) for value in values])}V{zero}Z",
-        below=f"M0 {zero}{outline([min(value, 0.0) for value in values])}V{zero}Z",
+        line=line,
+        above=area(max),
+        below=area(min),
         zero=zero,
         scale=sorted((height(value), value) for value in (0.0, *extremes)),
     )

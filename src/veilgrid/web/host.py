@@ -9,7 +9,7 @@ devices at one bus, and the community's *operator* settles the sites' payments.
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from datetime import date, datetime
+from datetime import datetime
 from pathlib import Path
 from typing import Any, Final, TypeVar
 from zoneinfo import ZoneInfo
@@ -18,6 +18,7 @@ import msgspec
 
 from veilgrid.billing.archive import ClosedBill, load_revisions
 from veilgrid.community.billing.bills import BILLS_FOLDER, SITE_ARCHIVES_FOLDER
+from veilgrid.community.billing.periods import period_of
 from veilgrid.community.daily.calendar import horizon_on
 from veilgrid.community.daily.stored_plan import StoredSite
 from veilgrid.community.gate_closure import current_run, next_run
@@ -27,6 +28,8 @@ from veilgrid.community.settings import Settings
 from veilgrid.community.state import LOG_BASE
 from veilgrid.errors import VeilgridError
 from veilgrid.grid.horizon import Horizon
+from veilgrid.i18n.catalogue import translate
+from veilgrid.i18n.notices import Notice, make_notice
 from veilgrid.scenario.scenario import Scenario
 
 _DAY_PATTERN: Final = "[0-9][0-9][0-9][0-9]-[0-9][0-9]-[0-9][0-9]*"
@@ -84,6 +87,8 @@ class HostFiles:
         The files that could not be read so far, each with the reason.
     language
         The language of the texts in the page's structure.
+    clock
+        Returns the present time, for files that a process may have written since ``now_s``.
     """
 
     folder: Path
@@ -91,6 +96,7 @@ class HostFiles:
     now_s: float
     problems: list[str] = field(default_factory=list)
     language: str = "en"
+    clock: Callable[[], float] | None = None
 
     @property
     def now(self) -> datetime:
@@ -103,6 +109,10 @@ class HostFiles:
             return self.now
         day, zone = self.now.date().isoformat(), self.processes[0].deployment.zone
         return self.now.astimezone(horizon_on(scenario.horizon, day, zone).zone)
+
+    def translate(self, notice: Notice | str) -> str:
+        """Return a notice in the language of the request."""
+        return translate(self.language, notice)
 
     def with_role(self, role: str) -> list[Settings]:
         """Return the local processes that have a role."""
@@ -184,6 +194,11 @@ class HostFiles:
         """Return the path below which the dashboard serves the files of a bill."""
         return "/" + closed.folder.relative_to(self.folder / "plans").as_posix()
 
+    def next_bill(self) -> str:
+        """Return the day after the current period, or nothing if the deployment does not bill."""
+        deployment = self.processes[0].deployment
+        return str(period_of(deployment, self.now.date()).end) if deployment.service_offset else ""
+
     def next_run(self) -> str:
         """Describe the next planning run, or return an empty string if there is none."""
         deployment = self.processes[0].deployment
@@ -191,17 +206,25 @@ class HostFiles:
             return ""
         planning_run = next_run(deployment, current_run(deployment, self.now_s))
         start = datetime.fromtimestamp(planning_run.gate_closure_s, self.now.tzinfo)
-        when = f"{'today' if start.date() == self.now.date() else 'tomorrow'} at {start:%H:%M}"
-        subject = "the rest of that day" if planning_run.replan_from else day_text(planning_run.day)
-        return f"The next planning run is {when} {start:%Z}, for {subject}."
-
-
-def day_text(day: str, *, is_short: bool = False) -> str:
-    """Return an ISO date in words, for example ``Monday, 1 June`` or, if short, ``Mon 1 Jun``."""
-    parsed = date.fromisoformat(day)
-    if is_short:
-        return f"{parsed:%a} {parsed.day} {parsed:%b}"
-    return f"{parsed:%A}, {parsed.day} {parsed:%B}"
+        start_day, time = start.date().isoformat(), f"{start:%H:%M %Z}"
+        if planning_run.replan_from:
+            return self.translate(
+                make_notice(
+                    "next_replan",
+                    "The rest of the day is planned again on {start:day} at {time}.",
+                    start=start_day,
+                    time=time,
+                )
+            )
+        return self.translate(
+            make_notice(
+                "next_run",
+                "The plan for {day:day} is made on {start:day} at {time}.",
+                day=planning_run.day,
+                start=start_day,
+                time=time,
+            )
+        )
 
 
 def position_in(horizon: Horizon, now_s: float) -> float | None:

@@ -59,6 +59,10 @@ class Process(msgspec.Struct, frozen=True, kw_only=True):
         The warnings of its health status, for example about the latest planning run.
     service_problems
         The present failures and warnings of its services, such as live control and billing.
+    failed_services, warning_services
+        The names of these services.
+    offline_peers
+        The processes to which it has lost its connection.
     """
 
     node: str
@@ -76,6 +80,9 @@ class Process(msgspec.Struct, frozen=True, kw_only=True):
     days_planned: int
     days_failed: int
     warnings: list[str] = []
+    failed_services: list[str] = []
+    warning_services: list[str] = []
+    offline_peers: list[str] = []
     service_problems: list[str] = []
 
 

@@ -1,11 +1,10 @@
-"""The page of an energy community's operator: the day's plan, absences, totals and billing.
+"""The page of an energy community's operator: its members, problems, bills and the day's plan.
 
 A *site* is a member's loads and devices at one bus. A billing period is *closed* once its bill is
 archived. *Shared energy* is the feed-in that the bill allocates to other members.
 """
 
 import math
-import re
 from collections.abc import Mapping, Sequence
 from datetime import date, datetime, timedelta
 from pathlib import Path
@@ -15,19 +14,23 @@ import msgspec
 from veilgrid.billing.archive import ClosedBill
 from veilgrid.billing.totals import MICRO
 from veilgrid.community.billing.bill_status import RunState, RunStatus, status_path
-from veilgrid.community.billing.periods import period_of
+from veilgrid.community.billing.periods import recent_periods
 from veilgrid.community.daily.messages import OperatorInputs
 from veilgrid.community.daily.store import load_record
+from veilgrid.community.log.view import LogState
 from veilgrid.community.settings import Settings
+from veilgrid.i18n.formats import format_days
 from veilgrid.plan.schemes import uses_mpc
-from veilgrid.report.statements import days_text, period_text
+from veilgrid.report.statements import period_text
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.web.catalogue import NotFound
 from veilgrid.web.day_chart import TimeAxis, time_axis
 from veilgrid.web.host import AcCheck, HostFiles, StoredResult, adjacent_days, position_in
-from veilgrid.web.member import read_own_scenario, unmetered_buses
+from veilgrid.web.member.view import read_own_scenario, unmetered_buses
 from veilgrid.web.model import Process
+from veilgrid.web.open_bills import open_bills
+from veilgrid.web.roster import RosterEntry, names_of, natural_order, roster
 
 
 class Absence(msgspec.Struct, frozen=True):
@@ -61,13 +64,18 @@ class Prices(msgspec.Struct, frozen=True):
 
 
 class BillingRun(msgspec.Struct, frozen=True, kw_only=True):
-    """A period whose bill or correction is waiting, running or has failed, and since when."""
+    """A period whose bill or correction is waiting, running or has failed, and since when.
+
+    ``awaited`` are the members whose readings it lacks. ``due`` is its start, if still to come.
+    """
 
     title: str
     state: RunState
     detail: str
     since: str
     is_correction: bool
+    awaited: list[str]
+    due: str
 
 
 class Period(msgspec.Struct, frozen=True, kw_only=True):
@@ -139,6 +147,11 @@ class OperatorView(msgspec.Struct, frozen=True, kw_only=True):
         The numbers of planned days and of all days in the current month, up to today.
     billing_runs, next_bill
         The periods on which the billing service is working, and the day of its next regular run.
+    roster, offline_services, pending_count
+        The members by name, the other processes that are offline, and the number of changes that
+        wait for approvals.
+    has_failure
+        Whether a service of the operator's process has failed.
     unbilled_months
         Past months with a planned day that neither a closed period nor a billing run covers.
     problems
@@ -170,6 +183,10 @@ class OperatorView(msgspec.Struct, frozen=True, kw_only=True):
     periods: list[Period]
     billing_runs: list[BillingRun]
     next_bill: str
+    roster: list[RosterEntry]
+    offline_services: list[str]
+    pending_count: int
+    has_failure: bool
     unbilled_months: list[str]
     next_run: str
     warnings: list[str]
@@ -205,6 +222,15 @@ def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") 
     node_by_site = {bus: p.node for p in operator.deployment.process for bus in p.buses}
     previous_day, next_day = adjacent_days([*files, today], day)
     statuses = _run_statuses(host, operator)
+    log, offline = host.log_state(operator), health.offline_peers if health else []
+    missing = _missing_processes(processes)
+    members = roster(
+        host,
+        operator,
+        node_by_site.keys() - unmetered,
+        {*offline, *(absence.name for absence in missing)},
+        periods[0][-1] if periods else None,
+    )
     return OperatorView(
         community=operator.deployment.name,
         scheme=operator.deployment.scheme,
@@ -227,24 +253,26 @@ def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") 
                 round(sum(paid.get(site, 0.0) for paid in month.values()), 6),
                 site in left_out,
             )
-            for site in sorted(node_by_site.keys() - unmetered, key=_natural_order)
+            for site in sorted(node_by_site.keys() - unmetered, key=natural_order)
         ],
         prices=_prices(host, operator, run_name),
         left_out=[
             Absence(site, reason) for site, reason in left_out.items() if site not in unmetered
         ],
-        missing=_missing_processes(processes),
+        missing=missing,
         current_warnings=_current_warnings(host, health, files) if health else None,
         # A port offset for the services means that real-time control and billing are on.
         monitors_members=bool(operator.deployment.service_offset),
         bills_by_key=bool(operator.deployment.community_price or periods),
         days_planned=sum(map(bool, month.values())),
         days_elapsed=now.day if today else 0,
-        periods=[_period(bills[-1], host.bill_url(bills[-1]), statuses) for bills in periods],
-        billing_runs=[
-            _billing_run(status, periods, now) for status in statuses if status.state != "closed"
-        ],
-        next_bill=_next_bill(operator, now.date()),
+        periods=[_period(host, bills[-1], statuses) for bills in periods],
+        billing_runs=_billing_runs(host, log, statuses, periods, members),
+        next_bill=host.next_bill(),
+        roster=members,
+        offline_services=[node for node in offline if node not in {m.node for m in members}],
+        has_failure=bool(health and health.failed_services),
+        pending_count=len(log.proposals) if log else 0,
         unbilled_months=_unbilled_months(
             [d for d in files if d and d < today[:8]], periods, statuses
         ),
@@ -254,11 +282,6 @@ def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") 
         ),
         problems=host.problems,
     )
-
-
-def _natural_order(name: str) -> str:
-    """Return a sort key that puts home-2 before home-10."""
-    return re.sub(r"\d+", lambda digits: digits[0].zfill(12), name)
 
 
 def _network_scenario(host: HostFiles, operator: Settings) -> Scenario | None:
@@ -342,26 +365,34 @@ def _covers(status: RunStatus, closed: ClosedBill) -> bool:
     return status.first_day <= first_day <= status.last_day
 
 
-def _billing_run(
-    status: RunStatus, periods: Sequence[Sequence[ClosedBill]], now: datetime
-) -> BillingRun:
-    first, last = date.fromisoformat(status.first_day), date.fromisoformat(status.last_day)
-    return BillingRun(
-        title=days_text(first, last, is_short=True),
-        state=status.state,
-        detail=status.detail,
-        since=datetime.fromtimestamp(status.since_s, now.tzinfo).isoformat(timespec="seconds"),
-        is_correction=any(_covers(status, bills[-1]) for bills in periods),
-    )
+def _billing_runs(
+    host: HostFiles,
+    log: LogState | None,
+    statuses: Sequence[RunStatus],
+    periods: Sequence[Sequence[ClosedBill]],
+    members: Sequence[RosterEntry],
+) -> list[BillingRun]:
+    today, zone = host.now.date(), host.now.tzinfo
+    absent = {bill.period.label: bill.absent for bill in open_bills(log, today)}
+    due_s = {period.label: period.due_s(0) for period in recent_periods(log, today)} if log else {}
+    runs = []
+    for status in (status for status in statuses if status.state != "closed"):
+        first, last = date.fromisoformat(status.first_day), date.fromisoformat(status.last_day)
+        due = datetime.fromtimestamp(due_s.get(status.first_day, 0.0), zone)
+        run = BillingRun(
+            title=format_days(host.language, first, last, is_short=True),
+            state=status.state,
+            detail=status.detail,
+            since=datetime.fromtimestamp(status.since_s, zone).isoformat(timespec="seconds"),
+            is_correction=any(_covers(status, bills[-1]) for bills in periods),
+            awaited=names_of(members, [a.bus for a in absent.get(status.first_day, ())]),
+            due=due.isoformat(timespec="seconds") if due > host.now else "",
+        )
+        runs.append(run)
+    return runs
 
 
-def _next_bill(operator: Settings, today: date) -> str:
-    """Return the day after the current period, or nothing if the deployment does not bill."""
-    deployment = operator.deployment
-    return str(period_of(deployment, today).end) if deployment.service_offset else ""
-
-
-def _period(closed: ClosedBill, url: str, statuses: Sequence[RunStatus]) -> Period:
+def _period(host: HostFiles, closed: ClosedBill, statuses: Sequence[RunStatus]) -> Period:
     bill, terms, statements = closed.bill, closed.bill.terms, closed.bill.statements
     difference_kwh = None if bill.reconciliation is None else bill.reconciliation.difference / MICRO
     # The page has lines of its own for estimates and for the substation.
@@ -377,7 +408,7 @@ def _period(closed: ClosedBill, url: str, statuses: Sequence[RunStatus]) -> Peri
         warnings += filter(None, details)
     return Period(
         period=terms.period(),
-        title=period_text(terms.horizon, is_short=True),
+        title=period_text(terms.horizon, is_short=True, language=host.language),
         currency=terms.currency,
         revision=bill.revision,
         member_count=len(statements),
@@ -390,7 +421,7 @@ def _period(closed: ClosedBill, url: str, statuses: Sequence[RunStatus]) -> Peri
         substation_difference_kwh=difference_kwh,
         warnings=warnings,
         is_on_shares=bool(terms.party_keys),
-        url=url,
+        url=host.bill_url(closed),
     )
 
 

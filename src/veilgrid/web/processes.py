@@ -8,6 +8,7 @@ long-running group of MPC parties. An organisation with its own keys joins by a 
 *request*.
 """
 
+import copy
 import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
@@ -30,6 +31,7 @@ from veilgrid.community.settings import (
     read_deployment,
     read_settings,
 )
+from veilgrid.community.status import OFFLINE
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.node.health import query_health, split_address
 from veilgrid.web.host import HostFiles
@@ -38,6 +40,8 @@ from veilgrid.web.model import AwaitedPeer, Process, Processes
 
 POLL_INTERVAL_S: Final = 3.0
 CONCURRENT_POLLS: Final = 16
+_SILENCE_S: Final = 300.0
+"""A site may take this long to start on a small computer."""
 HealthSource = Callable[[str], object]
 """Returns the health of a process by its name, as its endpoint would, or raises ``SetupError``."""
 
@@ -168,6 +172,15 @@ class ProcessMonitor:
         ]
         self._started_s = clock()
 
+    def for_host_of(self, node: str) -> "ProcessMonitor":
+        """Return this monitor as if the folder held one process only. It shares the polls."""
+        settings = next(s for s in map(read_settings, self._local_files) if s.me.node == node)
+        monitor = copy.copy(self)
+        monitor._local_files = [settings.path]
+        monitor.local_roles = frozenset([settings.me.role])
+        monitor.can_approve = self.can_approve and settings.me.role != "site"
+        return monitor
+
     def poll(self) -> None:
         """Poll every process once, several at a time."""
         polled = [watched for watched in self._monitored if watched.address]
@@ -190,6 +203,19 @@ class ProcessMonitor:
             watched_since=self._format_time(self._started_s),
             processes=[self._process(watched) for watched in self._monitored],
         )
+
+    def site_status(self) -> str:
+        """Return ``ok``, ``starting``, ``degraded``, ``failed`` or ``down`` for a member's site."""
+        site = next((p for p in self._monitored if p.entry.role == "site" and p.address), None)
+        if site is None:
+            return "ok"
+        if site.status is None or not site.is_responding:
+            silence_s = self._clock() - max(site.last_seen_s, self._started_s)
+            return "starting" if silence_s < _SILENCE_S else "down"
+        if site.status.service_failures:
+            return "failed"
+        is_degraded = site.status.missing or site.status.service_warnings
+        return "degraded" if is_degraded or site.status.state == "failed" else "ok"
 
     def _process(self, process: _MonitoredProcess) -> Process:
         """Return a process's status for the API.
@@ -219,7 +245,15 @@ class ProcessMonitor:
             days_failed=status.days_failed if status else 0,
             warnings=status.warnings if status else [],
             service_problems=status.service_problems() if status else [],
+            failed_services=list(status.service_failures) if status else [],
+            warning_services=list(status.service_warnings) if status else [],
+            offline_peers=self._offline_peers(status) if status else [],
         )
+
+    @staticmethod
+    def _offline_peers(status: _Status) -> list[str]:
+        """Return the processes that the health check lists as in ``a, b are offline``."""
+        return status.service_warnings.get(OFFLINE, "").replace(",", " ").split()[:-2]
 
     def _waits_for(self, process: _MonitoredProcess) -> list[AwaitedPeer]:
         reasons = process.status.missing if process.status else {}

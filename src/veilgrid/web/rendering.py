@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 from jinja2 import ChoiceLoader, Environment, PackageLoader, StrictUndefined
 from starlette.exceptions import HTTPException
@@ -25,16 +25,17 @@ from veilgrid.report import text as run_text
 from veilgrid.report.page import script_safe_json
 from veilgrid.report.plots.style import format_fixed
 from veilgrid.web.catalogue import Catalogue
+from veilgrid.web.day_chart import stacked_on, step_paths
 from veilgrid.web.events import HEARTBEAT_S, EventFeed
 from veilgrid.web.host import HostFiles
 from veilgrid.web.jobs import Command, JobQueue
-from veilgrid.web.language import LANGUAGE_COOKIE, language_of
+from veilgrid.web.language import LANGUAGE_COOKIE, filters, language_of
 from veilgrid.web.middleware import LOGIN_AGE_S, ServerLimits, Token, is_authorised, is_equal
 from veilgrid.web.model import ChartView, Process
 from veilgrid.web.processes import ProcessMonitor
-from veilgrid.web.wording import filters
 
 STORED_TOKEN = "stored"  # noqa: S105 - a placeholder
+_TRANSLATED_TEMPLATES = ("member", "operator", "administration", "processes", "problem")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -162,16 +163,18 @@ def host_state(request: Request, *roles: str) -> tuple[HostFiles, list[Process]]
         raise HTTPException(404, f"{problem}; use `veilgrid serve --deployment DIR` where it runs")
     files = state.monitor.host_files(state.clock())
     files.language = language_of(request)
+    files.clock = state.clock
     return files, state.monitor.processes().processes
 
 
 def render_page(
     request: Request, template: str, value: Any, status: int = 200, **context: Any
 ) -> Response:
-    """Return a page. Those of a member are in the user's language, and all others in English."""
+    """Return a page. Those of a community are in the user's language, and analyses in English."""
     charts: list[ChartView] = getattr(value, "pictures", [])
     state, path = state_of(request), request.url.path
-    language = language_of(request) if template.startswith("member") else "en"
+    is_translated = template.startswith(_TRANSLATED_TEMPLATES)
+    language = language_of(request) if is_translated else "en"
     defaults = {
         "view": value,
         "charts": charts,
@@ -186,7 +189,10 @@ def render_page(
         "template": template,
         "path": path,
         "root": "../" * (path.count("/") - 1) or "./",
-        "language": language,
+        "is_translated": is_translated,
+        "other_language_query": urlencode(
+            {**request.query_params, "lang": "de" if language == "en" else "en"}
+        ),
         "form_key": form_key(request),
         "stored_token": STORED_TOKEN,
         "form_values": {},
@@ -213,6 +219,8 @@ def environment(language: str) -> Environment:
     )
     install_language(templates, language)
     templates.filters.update(filters(language))
+    templates.filters["step_paths"] = step_paths
+    templates.filters["stacked_on"] = stacked_on
     templates.filters["fixed"] = format_fixed
     templates.filters["url_path"] = lambda text: quote(str(text), safe="/")
     templates.globals["size"] = run_text.format_bytes

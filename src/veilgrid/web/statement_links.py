@@ -8,11 +8,12 @@ the body of a form instead, so it appears in no access log of this server or of 
 import logging
 import mimetypes
 from collections.abc import Collection, Iterable
+from functools import cache
 from importlib import resources
 from typing import Any, Final
 from urllib.parse import parse_qs, quote
 
-from jinja2 import Environment, PackageLoader, StrictUndefined
+from jinja2 import Environment, PackageLoader, StrictUndefined, Template
 from starlette.applications import Starlette
 from starlette.concurrency import run_in_threadpool
 from starlette.middleware import Middleware
@@ -29,9 +30,11 @@ from veilgrid.admin.operator.links import (
 from veilgrid.community.billing.bills import READINGS_SUFFIX
 from veilgrid.community.settings import Settings
 from veilgrid.errors import VeilgridError
+from veilgrid.i18n.catalogue import install_language
 from veilgrid.invoicing.register import REGISTER_FOLDER, load_batches
 from veilgrid.report.page import read_asset
-from veilgrid.report.statements import period_text
+from veilgrid.report.statements import period_text, statement_html
+from veilgrid.web.language import language_of
 from veilgrid.web.middleware import SecurityMiddleware, ServerLimits
 
 _LIMITS: Final = ServerLimits(requests_per_s=5.0, burst_count=50, body_bytes=4096)
@@ -40,40 +43,35 @@ _log = logging.getLogger("veilgrid.web")
 
 def create_statement_app(operator: Settings, hosts: Collection[str]) -> Starlette:
     """Build the application for an operator's settings and the accepted Host headers."""
-    environment = Environment(
-        loader=PackageLoader("veilgrid.web"), autoescape=True, undefined=StrictUndefined
-    )
-    environment.globals |= {"period_text": period_text, "label_of": _label_of}
-    template = environment.get_template("statement_links.html.j2")
     script = resources.files("veilgrid.web").joinpath("static/link.js").read_text(encoding="utf-8")
 
-    def page(status: int = 200, **context: Any) -> Response:
-        defaults = {"link": None, "problem": "", "style": read_asset("page.css")}
-        return HTMLResponse(template.render(defaults | context), status)
-
-    def respond(token: str, number: str, name: str) -> Response:
+    def respond(language: str, token: str, number: str, name: str) -> Response:
         if (link := find_link(operator, token)) is None:
-            return page(404, problem="This link is not valid. Ask your community for a new one.")
+            return _page(language, 404, problem="link")
         entries = _with_invoices(operator, linked_statements(operator, link))
         if not name:
-            return page(link=link, token=token, entries=entries, community=operator.deployment.name)
+            community = operator.deployment.name
+            return _page(language, link=link, token=token, entries=entries, community=community)
         for entry in entries:
-            if entry.statement.number == number and name in entry.files:
-                return _download(name, entry.files[name].read_bytes())
-        return page(404, problem="You have no such file.")
+            if entry.statement.number != number or name not in entry.files:
+                continue
+            if name.endswith(".html"):
+                return HTMLResponse(statement_html(entry.statement, entry.terms, language))
+            return _download(name, entry.files[name].read_bytes())
+        return _page(language, 404, problem="file")
 
     async def on_form(request: Request) -> Response:
         fields = parse_qs((await request.body()).decode(errors="replace"))
         values = [fields.get(key, [""])[0].strip() for key in ("token", "number", "file")]
         try:
-            return await run_in_threadpool(respond, *values)
+            return await run_in_threadpool(respond, language_of(request), *values)
         except (VeilgridError, OSError) as error:
             _log.error("%s", error)
-            return page(500, problem="The statements cannot be read. Please tell your community.")
+            return _page(language_of(request), 500, problem="archive")
 
     return Starlette(
         routes=[
-            Route("/", lambda _: page()),
+            Route("/", lambda request: _page(language_of(request))),
             Route("/", on_form, methods=["POST"]),
             Route("/link.js", lambda _: Response(script, media_type="text/javascript")),
         ],
@@ -99,16 +97,21 @@ def _with_invoices(operator: Settings, entries: Iterable[LinkedStatement]) -> li
     ]
 
 
-def _label_of(name: str) -> str:
-    if name.endswith(READINGS_SUFFIX):
-        return "Readings"
-    extension = name.rpartition(".")[2]
-    labels = {"html": "Statement", "pdf": "Invoice"}
-    return "Terms" if name == "terms.json" else labels.get(extension, extension.upper())
+def _page(language: str, status: int = 200, **context: Any) -> Response:
+    defaults = {"link": None, "problem": "", "style": read_asset("page.css")}
+    return HTMLResponse(_template(language).render(defaults | context), status)
+
+
+@cache
+def _template(language: str) -> Template:
+    environment = Environment(
+        loader=PackageLoader("veilgrid.web"), autoescape=True, undefined=StrictUndefined
+    )
+    install_language(environment, language)
+    environment.globals |= {"period_text": period_text, "readings_suffix": READINGS_SUFFIX}
+    return environment.get_template("statement_links.html.j2")
 
 
 def _download(name: str, content: bytes) -> Response:
-    if name.endswith(".html"):
-        return HTMLResponse(content)
     headers = {"content-disposition": f"attachment; filename*=UTF-8''{quote(name)}"}
     return Response(content, headers=headers, media_type=mimetypes.guess_type(name)[0])

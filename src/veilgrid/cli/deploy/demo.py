@@ -11,6 +11,7 @@ from datetime import date
 from pathlib import Path
 
 import click
+from starlette.types import ASGIApp, Receive, Scope, Send
 
 from veilgrid.cli.serve import job_command, listen, run_server, url_of
 from veilgrid.plan.schemes import SCHEMES
@@ -18,12 +19,14 @@ from veilgrid.report.statements import render_files
 from veilgrid.secret import Secret
 from veilgrid.study.community.demo import Demo
 from veilgrid.study.community.simulation import quiet_processes
-from veilgrid.web.app import PlanningSettings, create_app
+from veilgrid.web.app import PlanningSettings, create_app, create_home_app
 from veilgrid.web.events import EventFeed
 from veilgrid.web.middleware import Token
 from veilgrid.web.processes import ProcessMonitor
+from veilgrid.web.rendering import Home
 
 _HOST = "127.0.0.1"
+_MEMBER_PATHS = ("/member", "/api/member", "/diagnostics", "/join", "/bills/")
 
 
 @click.command()
@@ -61,17 +64,9 @@ def demo(port: int, speed: float, seed: int, as_json: bool) -> int:
         quiet_processes(),
     ):
         folder, url, token = Path(scratch, "demo"), url_of(_HOST, listener), secrets.token_urlsafe()
+        feed = EventFeed()
         community = Demo(folder, render_files, date.today(), seed)  # noqa: DTZ011
-        (results := Path(scratch, "results")).mkdir()
-        app = create_app(
-            results,
-            feed := EventFeed(),
-            planning=PlanningSettings(
-                token=Token(Secret(token)), schemes=tuple(SCHEMES), command=job_command
-            ),
-            watch=ProcessMonitor(folder, community.health_of, lambda: community.shown_s),
-            clock=lambda: community.shown_s,
-        )
+        app = create_demo_app(community, Path(scratch, "results"), Token(Secret(token)), feed)
         if as_json:
             click.echo(json.dumps({"url": url, "folder": str(folder), "token": token}))
         else:
@@ -100,3 +95,31 @@ def demo(port: int, speed: float, seed: int, as_json: bool) -> int:
     if errors:
         raise errors[0]
     return 0
+
+
+def create_demo_app(community: Demo, results: Path, token: Token, feed: EventFeed) -> ASGIApp:
+    """Serve the pages of a household's own host beside the operator's dashboard, on one port."""
+
+    def clock() -> float:
+        return community.shown_s
+
+    results.mkdir()
+    monitor = ProcessMonitor(community.folder, community.health_of, clock)
+    home = Home(folder=community.folder, token=token)
+    home.joined.set()
+    member_app = create_home_app(
+        home, clock=clock, watch=monitor.for_host_of(community.member_node)
+    )
+    dashboard = create_app(
+        results,
+        feed,
+        planning=PlanningSettings(token=token, schemes=tuple(SCHEMES), command=job_command),
+        watch=monitor.for_host_of(community.operator_node),
+        clock=clock,
+    )
+
+    async def dispatch(scope: Scope, receive: Receive, send: Send) -> None:
+        is_members = scope.get("path", "").startswith(_MEMBER_PATHS)
+        await (member_app if is_members else dashboard)(scope, receive, send)
+
+    return dispatch

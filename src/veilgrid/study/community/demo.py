@@ -13,15 +13,36 @@ from veilgrid.community.billing.bills import BillRenderer
 from veilgrid.errors import invariant
 from veilgrid.grid.devices import ElectricVehicleCharger
 from veilgrid.grid.network import BusId
+from veilgrid.home.meters import MeterHistory
 from veilgrid.home.setpoint_file import SetpointFile, SiteReport
+from veilgrid.i18n.notices import make_notice
 from veilgrid.machine import NodeId
 from veilgrid.study.community.community import Community, Setup
+from veilgrid.study.community.folder import OPERATOR, PARTIES, site_node
 from veilgrid.study.community.process import Process, SparseController
 from veilgrid.study.community.recording import Recording
 
 _TICK_S: Final = 20.0
 """The simulated time between two steps of the households and their controllers."""
-_RULES: Final = {"billing_period": "day", "billing_wait_hours": 1, "signal_period_s": 300}
+_RULES: Final = {
+    "name": "Linden Street",
+    "contact": "board@linden-street.example",
+    "community_price": "16 ct/kWh",
+    "shared_only": True,
+    "billing_period": "day",
+    "billing_wait_hours": 1,
+    "signal_period_s": 300,
+    "join_approvals": 2,
+}
+_CLUB: Final = "Linden Street Energy"
+_ORGANISATIONS: Final = dict(
+    zip((OPERATOR, *PARTIES), (_CLUB, _CLUB, "Town hall", "School", "Solar co-op"), strict=True)
+)
+_NAMES: Final = (
+    *("Anna Berger", "Ben Okafor", "Clara Novak", "David Huber"),
+    *("Elif Demir", "Felix Wagner", "Greta Lind", "Hannes Moser"),
+)
+"""The invented members, of whom the first has the member's page."""
 _CAR: Final = ElectricVehicleCharger(
     name="car",
     bus=BusId("home-1"),
@@ -33,8 +54,10 @@ _CAR: Final = ElectricVehicleCharger(
     energy_max_mwh=0.05,
 )
 """The first home's car, which is plugged in from noon until 07:00."""
-_HOME_COUNT: Final = 8
-_STARTING: Final = "The demo is starting. The first time, it compiles code for about half a minute."
+_STARTING: Final = make_notice(
+    "demo_starting",
+    "The demo is starting. The first time, it compiles code for about half a minute.",
+)
 
 
 class _Stopped(BaseException):
@@ -50,23 +73,41 @@ class Demo:
     ----------
     shown_s
         The simulated time up to which the folder has been written.
+    member_node, operator_node
+        The processes whose pages are shown, as if each had a host of its own.
     """
 
     def __init__(self, folder: Path, render: BillRenderer, today: date, seed: int = 0) -> None:
         recording = Recording("street", today + timedelta(1), (_CAR,))
         setup = Setup(
-            founders=recording.homes[:_HOME_COUNT],
-            rules=_RULES,
+            founders=recording.homes[: len(_NAMES)],
+            rules=_RULES | {f"{node}.organisation": n for node, n in _ORGANISATIONS.items()},
             hardware=HARDWARE["typical"],
             render=render,
             idle_s=_TICK_S,
         )
         self.community = Community(folder, recording, seed, setup)
         self.shown_s = self.community.now_s()
+        self.folder = folder
+        self.member_node, self.operator_node = site_node(_CAR.bus), OPERATOR
+        rows = [f"{bus},{name}\n" for bus, name in zip(setup.founders, _NAMES, strict=True)]
+        (folder / "inputs").mkdir(exist_ok=True)
+        (folder / "inputs/addresses.csv").write_text(
+            "".join(["member,name\n", f"issuer,{_CLUB}\n", *rows]), encoding="utf-8"
+        )
+        self._record_morning(recording.time_s(today))
         self._files: dict[str, SetpointFile] = {}
         for process in self.community.members():
             file = self._files[process.node] = SetpointFile(process.settings)
             file.update({}, process.clock(), {process.bus: SiteReport(notices=(_STARTING,))})
+
+    def _record_morning(self, midnight_s: float) -> None:
+        """Store what the member's sensors have measured before the community was founded."""
+        history = MeterHistory(self.community.processes[self.member_node].settings)
+        for time_s in range(int(midnight_s) + 60, int(self.shown_s), 60):
+            readings = self.community.homes.advance(_CAR.bus, time_s).take_readings()
+            history.add(_CAR.bus, [sample for sample in readings if sample.key.endswith("kw")])
+        history.save()
 
     def run(self, speed: float, stopped: threading.Event) -> None:
         """Advance ``speed`` times as fast as real time, or as fast as this computer can."""
@@ -101,10 +142,10 @@ class Demo:
             "service_warnings": warnings,
         }
 
-    def tick(self) -> None:
+    def tick(self, step_s: float = _TICK_S) -> None:
         """Advance by one step of the households."""
         community = self.community
-        community.run_until(community.now_s() + _TICK_S)
+        community.run_until(community.now_s() + step_s)
         for process in community.members():
             if (controller := process.controller) is None:
                 continue

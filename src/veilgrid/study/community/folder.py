@@ -67,7 +67,10 @@ def write_deployment(
     seed: int,
     rules: Mapping[str, object],
 ) -> list[ProcessEntry]:
-    """Write the files of all hosts into one folder; ``rules`` are keys of ``deployment.toml``."""
+    """Write the files of all hosts into one folder.
+
+    ``rules`` are keys of ``deployment.toml``. ``NODE.organisation`` sets that key of a process.
+    """
     typical = recording.day(recording.first_day)
     vacant = [str(bus.name) for bus in typical.network.buses if bus.name not in founders]
     entries = [
@@ -75,6 +78,11 @@ def write_deployment(
         *(process_entry(party, "party", seed) for party in PARTIES),
         process_entry(VACANT_SITE, "site", seed, vacant),
         *(process_entry(site_node(bus), "site", seed, [bus]) for bus in founders),
+    ]
+    rules = dict(rules)
+    entries = [
+        replace(entry, organisation=rules.pop(f"{entry.node}.organisation", ""))
+        for entry in entries
     ]
     parameters = PublicParametersFile.of(typical).encode()
     keys = {

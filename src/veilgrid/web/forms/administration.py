@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
+from functools import partial
 from typing import Any, Final
 
 from starlette.concurrency import run_in_threadpool
@@ -10,27 +11,41 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
-from veilgrid.admin.members.descriptions import pending_changes, upcoming_changes
+from veilgrid.admin.members.descriptions import (
+    change_id,
+    fingerprint,
+    pending_changes,
+    upcoming_changes,
+)
 from veilgrid.admin.members.host import Host
 from veilgrid.admin.members.invitations import VALID_DAYS, encode_invitation
 from veilgrid.admin.members.membership import invite_members, unused_name, vacant_buses
 from veilgrid.community.deployment_file import METER_FILES_FOLDER
 from veilgrid.community.flexibility.status import flexibility_status
 from veilgrid.community.log.records import Join
+from veilgrid.community.log.view import LogState
 from veilgrid.errors import VeilgridError
+from veilgrid.i18n.formats import format_date
+from veilgrid.i18n.notices import make_notice
 from veilgrid.web.forms.fields import findings_of, number_of, text_of
 from veilgrid.web.forms.login import check_form_key, media_type, require_login
 from veilgrid.web.forms.meter_uploads import MeterUploads
 from veilgrid.web.host import HostFiles
+from veilgrid.web.member.terms import RuleChange, describe_rule_change
 from veilgrid.web.rendering import host_state, render_page, state_of
 
 _FILE_COUNT_MAX: Final = 500
 _FIELD_COUNT_MAX: Final = 500
 _OUTCOMES: Final = {
-    "queued": "The parties have not answered yet. Your processes send it when they reach them.",
-    "pending": "Your approval is recorded. Other organisations have yet to give theirs.",
-    "approved": "The change is approved.",
-    "withdrawn": "Your approval is withdrawn.",
+    "queued": make_notice(
+        "change_queued",
+        "The parties have not answered yet. Your processes send it when they reach them.",
+    ),
+    "pending": make_notice(
+        "change_pending", "Your approval is recorded. Other organisations have yet to give theirs."
+    ),
+    "approved": make_notice("change_approved", "The change is approved."),
+    "withdrawn": make_notice("change_withdrawn", "Your approval is withdrawn."),
 }
 
 
@@ -46,6 +61,9 @@ def administration_page(request: Request, status: int = 200, **context: Any) -> 
         "community": files.processes[0].deployment.name,
         "pending": pending_changes(log),
         "upcoming": upcoming_changes(log, files.now.date().isoformat()),
+        "proposed": {change_id(key): proposal.change for key, proposal in log.proposals.items()},
+        "rule_changes": _rule_changes(log, files),
+        "fingerprint": fingerprint,
         "own_nodes": [process.me.node for process in files.processes],
         "vacant_buses": [bus for bus in vacant_buses(log) if bus not in joining]
         if operator
@@ -53,13 +71,24 @@ def administration_page(request: Request, status: int = 200, **context: Any) -> 
         "hosted_buses": files.processes[0].deployment.hosted_members,
         "meter_files": sorted(path.name for path in folder.glob("[!.]*")) if operator else [],
         "flexibility": operator and flexibility_status(operator[0].state, log, files.now_s),
-        "time_text": lambda s: f"{datetime.fromtimestamp(s, files.now.tzinfo):%Y-%m-%d %H:%M}",
+        "time_text": partial(_time_text, files),
         "valid_days": VALID_DAYS,
         "invitation": "",
         "messages": [],
         "asked": None,
     }
     return render_page(request, "administration.html.j2", None, status, **(defaults | context))
+
+
+def _time_text(files: HostFiles, time_s: float) -> str:
+    time = datetime.fromtimestamp(time_s, files.now.tzinfo)
+    return f"{format_date(files.language, time.date(), 'short_day')}, {time:%H:%M}"
+
+
+def _rule_changes(log: LogState, files: HostFiles) -> dict[str, RuleChange]:
+    """Return what members will read of each coming charter, by its first day."""
+    starts = (item.start_day for item in log.upcoming_charters(files.now.date().isoformat()))
+    return {start: describe_rule_change(log, start, files.language) for start in starts}
 
 
 def administer(request: Request, form: FormData) -> Response:
@@ -84,7 +113,11 @@ def _invite(files: HostFiles, form: FormData) -> str:
         {text_of(form, "name") or unused_name(files.folder, bus): (bus,)},
         files.now_s + 86_400.0 * VALID_DAYS,
         text_of(form, "metering_point"),
-        number_of(form, "power_kw", "The power", 1e6) if has_power else 0.0,
+        number_of(
+            form, "power_kw", make_notice("field_connection_power", "The connection power"), 1e6
+        )
+        if has_power
+        else 0.0,
     )
     return encode_invitation(invitation)
 

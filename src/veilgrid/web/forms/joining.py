@@ -10,13 +10,18 @@ from starlette.datastructures import FormData
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
-from veilgrid.admin.members.descriptions import fingerprint, risky_rules
+from veilgrid.admin.members.descriptions import fingerprint
 from veilgrid.admin.members.invitations import MemberInvitation, decode_invitation
 from veilgrid.admin.members.join import join_with_invitation, preview_invitation
 from veilgrid.admin.service_files import write_services
-from veilgrid.errors import Finding, InputError, VeilgridError
+from veilgrid.admin.terms import community_terms
+from veilgrid.errors import InputError, VeilgridError
+from veilgrid.i18n.notices import make_notice
 from veilgrid.web.forms.devices import devices_page, devices_step
-from veilgrid.web.forms.fields import findings_of, text_of
+from veilgrid.web.forms.fields import findings_of, form_error, text_of
+from veilgrid.web.language import language_of
+from veilgrid.web.member.terms import describe_rule_change, describe_terms
+from veilgrid.web.member.visibility import visibility
 from veilgrid.web.processes import ProcessMonitor
 from veilgrid.web.rendering import Home, form_key, home_of, render_page, state_of
 
@@ -47,10 +52,24 @@ def _join(request: Request, home: Home, form: FormData) -> Response:
         home.invitation = None
         preview = preview_invitation(_find_invitation(text_of(form, "invitation")))
         home.invitation = preview.invitation
-        risks = risky_rules(preview.state.charters[-1].charter.deployment)
-        return _render(request, "parties", preview=preview, risks=risks, fingerprint=fingerprint)
+        day, language = preview.state.next_open_day, language_of(request)
+        terms = community_terms(preview.state, day)
+        starts = dict.fromkeys(item.start_day for item in preview.state.upcoming_charters(day))
+        return _render(
+            request,
+            "terms",
+            preview=preview,
+            terms=describe_terms(terms, language),
+            rule_changes=[describe_rule_change(preview.state, start, language) for start in starts],
+            privacy=visibility(preview.state.deployment_on(day), terms, language),
+            fingerprint=fingerprint,
+        )
     if text_of(form, "community") != home.invitation.log_id.hex():
-        raise InputError([Finding("", "Another invitation has been pasted since. Start again.")])
+        raise form_error(
+            make_notice(
+                "other_invitation", "Another invitation has been pasted since. Start again."
+            )
+        )
     nodes = [entry.node for entry in join_with_invitation(home.folder, home.invitation).entries]
     write_services(home.folder, nodes, home.folder.absolute(), home.options)
     state_of(request).monitor, home.invitation = ProcessMonitor(home.folder), None

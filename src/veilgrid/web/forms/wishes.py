@@ -11,17 +11,25 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
 from veilgrid.community.state import StateError
-from veilgrid.errors import Finding, InputError, VeilgridError
+from veilgrid.errors import VeilgridError
 from veilgrid.home.devices.wishes import Departure, Wishes, load_wishes, save_wishes
-from veilgrid.web.forms.fields import findings_of, number_of, text_of
-from veilgrid.web.member import MemberView, member_view, read_own_scenario
-from veilgrid.web.member_home import Car
+from veilgrid.i18n.notices import make_notice
+from veilgrid.web.forms.fields import findings_of, form_error, number_of, text_of
+from veilgrid.web.member.home import Car
+from veilgrid.web.member.view import MemberView, member_view, read_own_scenario
 from veilgrid.web.rendering import host_state, render_page
 
 
 def member_page(request: Request, view: MemberView, status: int = 200, **context: Any) -> Response:
     """Render the page of a site."""
     return render_page(request, "member.html.j2", view, status, **context)
+
+
+def diagnostics_page(request: Request) -> Response:
+    """Show the messages of a site's process as they are, for whoever helps its member."""
+    query = request.query_params
+    view = member_view(*host_state(request, "site"), query.get("site", ""), query.get("day", ""))
+    return render_page(request, "member_diagnostics.html.j2", view)
 
 
 def change_wishes(request: Request, form: FormData) -> Response:
@@ -49,7 +57,7 @@ def _changed(wishes: Wishes, form: FormData, view: MemberView, now: datetime) ->
     if action in ("pause", "resume"):
         return replace(wishes, is_paused=action == "pause")
     if action == "reserve" and name in view.home.reserve_percent:
-        percent = number_of(form, "percent", "The reserve", 100.0)
+        percent = number_of(form, "percent", make_notice("field_reserve", "The reserve"), 100.0)
         return replace(wishes, reserve_percent=_with(wishes.reserve_percent, name, percent))
     car = next((car for car in view.home.cars if car.name == name), None)
     if car is not None and action in ("departure", "usual"):
@@ -59,7 +67,9 @@ def _changed(wishes: Wishes, form: FormData, view: MemberView, now: datetime) ->
         hours = max((car.kwh - (car.charged_kwh or 0.0)) / car.rate_kw, 1.0)
         until_s = 300.0 * math.ceil(now.timestamp() / 300.0 + 12.0 * hours) * (action == "charge")
         return replace(wishes, charge_until_s=_with(wishes.charge_until_s, name, until_s))
-    raise InputError([Finding("", "The form names no device of yours. Reload the page.")])
+    raise form_error(
+        make_notice("unknown_device", "The form names no device of yours. Reload the page.")
+    )
 
 
 def _with(values: dict[str, Any], name: str, value: object) -> dict[str, Any]:
@@ -69,15 +79,22 @@ def _with(values: dict[str, Any], name: str, value: object) -> dict[str, Any]:
 
 def _departure(car: Car, form: FormData, now: datetime) -> Departure:
     """Read the next occurrence of a time of day, by which full power must reach the energy."""
-    kwh = number_of(form, "kwh", "The energy", 1000.0)
+    kwh = number_of(form, "kwh", make_notice("field_car_energy", "The energy"), 1000.0)
     try:
         clock = time.fromisoformat(text_of(form, "time")).replace(tzinfo=None)
     except ValueError:
-        raise InputError([Finding("The departure", "must be a time such as 07:00")]) from None
+        problem = make_notice("bad_departure", "The departure must be a time such as 07:00.")
+        raise form_error(problem) from None
     departure = datetime.combine(now.date(), clock, now.tzinfo)
     departure += timedelta(days=departure <= now)
     hours = (departure.timestamp() - now.timestamp()) / 3600.0
     if kwh > (most_kwh := (car.charged_kwh or 0.0) + car.rate_kw * hours):
-        problem = f"Full power reaches only {math.floor(most_kwh)} kWh by {departure:%H:%M}."
-        raise InputError([Finding("", f"{problem} Choose less energy or a later time.")])
+        raise form_error(
+            make_notice(
+                "unreachable_target",
+                "Full power reaches only {kwh} kWh by {time}. Choose less energy or a later time.",
+                kwh=math.floor(most_kwh),
+                time=clock.isoformat("minutes"),
+            )
+        )
     return Departure(kwh, departure.timestamp(), now.timestamp(), bool(car.is_plugged))

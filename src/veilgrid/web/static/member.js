@@ -22,5 +22,12 @@
     setTimeout(tick, intervalMs);
   }
 
+  // A link may point into a part that is folded away.
+  function unfold() {
+    document.getElementById(location.hash.slice(1))?.closest("details")?.setAttribute("open", "");
+  }
+
+  addEventListener("hashchange", unfold);
+  unfold();
   setTimeout(tick, intervalMs);
 })();

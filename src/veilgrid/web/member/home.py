@@ -22,7 +22,6 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.home.connectors.connection import SYSTEM_NAMES, load_connection, load_report
 from veilgrid.home.devices.wishes import Wishes, is_home_battery, load_wishes
 from veilgrid.home.setpoint_file import SiteReport
-from veilgrid.i18n.catalogue import translate
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.web.host import HostFiles, position_in
 
@@ -107,6 +106,9 @@ class HomeView(msgspec.Struct, frozen=True, kw_only=True):
         The import, or None without a current reading.
     load_kw
         The consumption without the listed devices, or None unless all have a current reading.
+    community_balance
+        Whether the live signal shows that the community as a whole draws from the grid, is
+        balanced, or feeds in; empty without a signal.
     can_control
         Whether the community has live control, without which wishes have no effect.
     reserve_percent
@@ -129,6 +131,7 @@ class HomeView(msgspec.Struct, frozen=True, kw_only=True):
     load_kw: float | None
     devices: list[DeviceReading]
     advice: Advice | None
+    community_balance: Literal["", "draws", "balanced", "feeds_in"]
     can_control: bool
     is_paused: bool
     cars: list[Car]
@@ -154,13 +157,13 @@ def connector_state(
         SentCommand(
             _local(r.time_s, zone).isoformat(),
             r.device,
-            translate(host.language, r.command),
+            host.translate(r.command),
             r.was_sent,
         )
         for r in reversed(report.commands[-_LISTED_COMMANDS:] if report else ())
     ]
     report = report if report and report.is_current(host.now_s) else None
-    problems = [translate(host.language, text) for text in report.problems] if report else []
+    problems = [host.translate(text) for text in report.problems] if report else []
     state = ConnectorState(
         SYSTEM_NAMES[connection.system], connection.is_controlling, problems, commands
     )
@@ -192,6 +195,7 @@ def home_view(
         load_kw=_load_kw([report.grid_kw, *(reading.kw for reading in readings)]),
         devices=readings,
         advice=advice,
+        community_balance=_balance(report.position),
         can_control=bool(process.deployment.service_offset),
         is_paused=wishes.is_paused,
         cars=[
@@ -234,6 +238,14 @@ def advise(
     if rank < 1 / 3:
         return Advice("cheap")
     return Advice("expensive" if rank > 2 / 3 else "average", better_at)
+
+
+def _balance(position: float | None) -> Literal["", "draws", "balanced", "feeds_in"]:
+    if position is None:
+        return ""
+    if position <= BUY_POSITION + 0.5:
+        return "draws"
+    return "feeds_in" if position >= SELL_POSITION - 0.5 else "balanced"
 
 
 def _ranks(prices: np.ndarray) -> np.ndarray:

@@ -7,7 +7,7 @@ tables; the site's own one describes its devices and loads on a typical day.
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime, tzinfo
+from datetime import datetime, timedelta, tzinfo
 from pathlib import Path
 from typing import Final
 
@@ -15,10 +15,13 @@ import msgspec
 import numpy as np
 from msgspec.structs import replace
 
+from veilgrid.admin.terms import community_terms
 from veilgrid.billing.archive import ClosedBill
 from veilgrid.billing.statements import Statement
 from veilgrid.billing.terms import BillingTerms
+from veilgrid.billing.totals import MICRO
 from veilgrid.community.daily.stored_plan import StoredDevice, StoredSite
+from veilgrid.community.log.view import LogState
 from veilgrid.community.settings import Settings
 from veilgrid.grid.horizon import Horizon
 from veilgrid.home.day_files import plan_files, reports_folder
@@ -26,7 +29,7 @@ from veilgrid.home.member_data import open_member_data
 from veilgrid.home.meters import MeterHistory
 from veilgrid.home.setpoint_file import Setpoints, SiteReport, setpoints_path
 from veilgrid.home.telemetry import DeviceState, read_reports
-from veilgrid.i18n.catalogue import translate
+from veilgrid.i18n.formats import format_days
 from veilgrid.report.statements import period_text
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
@@ -38,10 +41,13 @@ from veilgrid.web.host import (
     adjacent_days,
     position_in,
 )
-from veilgrid.web.member_home import HomeView, advise, connector_state, home_view
+from veilgrid.web.member.home import HomeView, advise, connector_state, home_view
+from veilgrid.web.member.measured import MeasuredDay, MeasuredMonth, SiteHistory
+from veilgrid.web.member.staying_alone import cost_alone_cents
+from veilgrid.web.member.terms import RuleChange, Term, describe_rule_change, describe_terms
+from veilgrid.web.member.visibility import Visibility, visibility
 from veilgrid.web.model import Process
-from veilgrid.web.staying_alone import cost_alone_cents
-from veilgrid.web.visibility import Visibility, visibility
+from veilgrid.web.open_bills import open_bills
 
 IDLE_KW: Final = 0.05
 """A smaller power is described as idle."""
@@ -138,6 +144,8 @@ class StatementEntry(msgspec.Struct, frozen=True, kw_only=True):
     saving_against_alone
         The saving against staying alone, with batteries that follow the site's own meter; None if
         this host has recorded too little of the period.
+    drawn_kwh, fed_in_kwh, received_kwh, supplied_kwh
+        The energy at the meter, and the parts of it that were shared with other members.
     corrects, is_superseded
         The number of the statement that this one corrects, and whether a later one corrects it.
     is_estimated
@@ -156,6 +164,10 @@ class StatementEntry(msgspec.Struct, frozen=True, kw_only=True):
     due: float
     saving: float
     saving_against_alone: float | None
+    drawn_kwh: float
+    fed_in_kwh: float
+    received_kwh: float
+    supplied_kwh: float
     corrects: str
     is_superseded: bool
     is_estimated: bool
@@ -186,14 +198,25 @@ class MemberView(msgspec.Struct, frozen=True, kw_only=True):
         The time of the live set-points, or empty if the devices follow the plan.
     measured
         The site's latest live reading, or None if it has none.
+    measured_day, measured_month
+        The recorded readings of the day that is shown, and of the current month.
+    terms, rule_changes
+        The community's terms in words, and their approved changes; empty without a log.
+    awaited_periods
+        The billing periods whose bill or correction waits for this site's readings.
+    next_bill
+        The day after the current billing period, or empty if the community does not bill.
+    shares_by_balance
+        Whether the sharing key shares all that the members' demand and feed-in allow.
     home
         The site's present state and the member's wishes.
     notices
         What the controller wants the owner to know, such as a device that does not follow.
     is_responding
         Whether the site's process responds, or None if that is unknown.
-    service_problems
-        The present problems of the process's services, such as live control.
+    service_problems, troubled_services, has_failure
+        The present problems of the process's services, such as live control; the names of these
+        services; and whether one has failed.
     bills_by_key, community_price
         Whether metered energy is billed by an allocation rule (a sharing key), so that the planned
         cost is not owed, and the price with its unit that members pay each other, if one is set.
@@ -223,10 +246,19 @@ class MemberView(msgspec.Struct, frozen=True, kw_only=True):
     next_run: str
     live_at: str
     measured: Measured | None
+    measured_day: MeasuredDay | None
+    measured_month: MeasuredMonth | None
+    terms: list[Term]
+    rule_changes: list[RuleChange]
+    awaited_periods: list[str]
+    next_bill: str
+    shares_by_balance: bool
     home: HomeView
     notices: list[str]
     is_responding: bool | None
     service_problems: list[str]
+    troubled_services: list[str]
+    has_failure: bool
     bills_by_key: bool
     community_price: str
     warnings: list[str]
@@ -277,12 +309,13 @@ def member_view(
     live_path = setpoints_path(process)
     live = host.decode(live_path, Setpoints) if live_path.exists() else None
     report = live.sites.get(site, SiteReport()) if live else SiteReport()
-    live = live if live and live.is_current(host.now_s) else None
+    live = live if live and live.is_current(host.clock() if host.clock else host.now_s) else None
     site_day, live_s = _with_live_setpoints(live, site_day)
     notices = list(report.notices) if live else []
     connector, connected = connector_state(host, process, site, now.tzinfo)
     notices += connector.problems if connector else []
-    problems = status.service_problems if status and status.answers else []
+    health = status if status and status.answers else None
+    problems = health.service_problems if health else []
     is_fresh = live is not None and host.now_s - report.time_s <= READING_AGE_MAX_S
     current = report if is_fresh else connected or SiteReport()
     report = report if current.grid_kw is None else current
@@ -290,6 +323,9 @@ def member_view(
     home = home_view(
         host, process, site, own=scenario, report=current, advice=advice, connector=connector
     )
+    history = SiteHistory(host, process, site, scenario, plan_paths) if scenario and day else None
+    log, date = host.log_state(process), host.now.date().isoformat()
+    terms = community_terms(log, date) if log else None
     return MemberView(
         community=process.deployment.name,
         site=site,
@@ -306,23 +342,50 @@ def member_view(
         month=_month_saving(host, plan_paths, site, today) if today else None,
         statements=entries,
         visibility=visibility(
-            process.deployment, billing_terms, is_operator_host=bool(host.with_role("operator"))
+            process.deployment,
+            terms,
+            host.language,
+            billing_terms,
+            is_operator_host=bool(host.with_role("operator")),
         ),
         next_run=host.next_run(),
         live_at=_iso_time(live_s, now.tzinfo) if live_s else "",
         measured=None
         if report.grid_kw is None
         else Measured(report.grid_kw, _iso_time(report.time_s, now.tzinfo)),
+        measured_day=history.day(day) if history else None,
+        measured_month=history.month(today) if history else None,
+        terms=describe_terms(terms, host.language) if terms else [],
+        rule_changes=[
+            describe_rule_change(log, start, host.language)
+            for start in dict.fromkeys(change.start for change in home.upcoming)
+            if log
+        ],
+        awaited_periods=_awaited_periods(host, log, process, site),
+        next_bill=host.next_bill(),
+        shares_by_balance=process.deployment.sharing_key != "static",
         home=home,
-        notices=[translate(host.language, notice) for notice in notices],
+        notices=[host.translate(notice) for notice in notices],
         # "answers" says whether the process responds, and "seen" is the time of its last response.
         is_responding=status.answers if status and (status.seen or status.problem) else None,
         service_problems=[text for text in problems if not any(str(n) in text for n in notices)],
+        troubled_services=health.warning_services if health else [],
+        has_failure=bool(health and health.failed_services),
         bills_by_key=bool(process.deployment.community_price or entries),
         community_price=process.deployment.community_price,
         warnings=result.warnings if result else [],
         problems=host.problems,
     )
+
+
+def _awaited_periods(
+    host: HostFiles, log: LogState | None, process: Settings, site: str
+) -> list[str]:
+    return [
+        format_days(host.language, bill.period.first, bill.period.end - timedelta(1), is_short=True)
+        for bill in open_bills(log, host.now.date())
+        if any((account.node, account.bus) == (process.me.node, site) for account in bill.absent)
+    ]
 
 
 def _iso_time(time_s: float, zone: tzinfo | None) -> str:
@@ -466,17 +529,22 @@ def _statements(
     host: HostFiles, process: Settings, site: str, plan_paths: Mapping[str, tuple[Path, Path]]
 ) -> tuple[list[StatementEntry], list[BillingTerms]]:
     """Return the statements issued to a site, newest first, and their terms."""
-    entries, terms, names = [], [], {site, f"{site} ({process.me.node})"}
+    entries: list[StatementEntry] = []
+    terms, names = [], {site, f"{site} ({process.me.node})"}
     for bills in host.periods():
         for closed in reversed(bills):
-            issued = [s for s in closed.bill.statements if s.member in names]
-            url, is_superseded = host.bill_url(closed), closed is not bills[-1]
+            # Several processes of one host can each hold a copy.
+            known = {entry.number for entry in entries}
+            issued = [
+                s for s in closed.bill.statements if s.member in names and s.number not in known
+            ]
+            is_superseded = closed is not bills[-1]
             for statement in issued:
                 alone_cents = None
                 if not is_superseded:
                     alone_cents = _cost_alone(host, process, site, plan_paths, closed, statement)
                 entries.append(
-                    _entry(statement, closed, url, alone_cents, is_superseded=is_superseded)
+                    _entry(host, statement, closed, alone_cents, is_superseded=is_superseded)
                 )
             terms += [closed.bill.terms] if issued else []
     return entries, terms
@@ -506,17 +574,17 @@ def _cost_alone(
 
 
 def _entry(
+    host: HostFiles,
     statement: Statement,
     closed: ClosedBill,
-    url: str,
     alone_cents: int | None,
     *,
     is_superseded: bool,
 ) -> StatementEntry:
-    terms = closed.bill.terms
+    terms, url = closed.bill.terms, host.bill_url(closed)
     return StatementEntry(
         number=statement.number,
-        period=period_text(terms.horizon, is_short=True),
+        period=period_text(terms.horizon, is_short=True, language=host.language),
         currency=terms.currency,
         total=statement.total_cents / 100,
         due=statement.due_cents / 100,
@@ -524,6 +592,10 @@ def _entry(
         saving_against_alone=None
         if alone_cents is None
         else (alone_cents - statement.total_cents) / 100,
+        drawn_kwh=statement.totals.drawn / MICRO,
+        fed_in_kwh=statement.totals.fed_in / MICRO,
+        received_kwh=statement.totals.received / MICRO,
+        supplied_kwh=statement.totals.supplied / MICRO,
         corrects=statement.corrects,
         is_superseded=is_superseded,
         is_estimated=bool(statement.missing or statement.totals.estimated_intervals),

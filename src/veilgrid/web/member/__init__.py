@@ -1,0 +1,1 @@
+"""The content of a member's page; `view` puts it together."""

@@ -1,0 +1,159 @@
+"""A community's terms and their changes, in the words of a householder."""
+
+from collections.abc import Iterator
+
+import msgspec
+from msgspec.structs import replace
+
+from veilgrid.admin.terms import Prices, Terms, community_terms
+from veilgrid.community.log.records import Charter
+from veilgrid.community.log.view import LogState, add_days
+from veilgrid.i18n.catalogue import translate
+from veilgrid.i18n.formats import format_amount, format_list, format_price
+from veilgrid.i18n.notices import Notice, make_notice
+from veilgrid.web.member.visibility import visibility
+
+_WORDED_KEYS = (
+    *("community_price", "network_fee", "membership_fee", "vat_percent", "shared_only"),
+    *("billing_period", "contact", "join_approvals", "notice_days"),
+)
+_NONE = make_notice("term_none", "None")
+_PERIODS = {
+    "month": make_notice("term_monthly", "Every month"),
+    "week": make_notice("term_weekly", "Every week"),
+    "day": make_notice("term_daily", "Every day"),
+}
+
+
+class Term(msgspec.Struct, frozen=True):
+    """One of the terms in words. If it changes, ``before`` is its earlier value."""
+
+    label: str
+    value: str
+    before: str = ""
+
+
+class RuleChange(msgspec.Struct, frozen=True, kw_only=True):
+    """What a new charter changes for a member.
+
+    Attributes
+    ----------
+    warnings
+        The ways in which it weakens the member's privacy.
+    has_other_changes
+        Whether it also changes something for which there are no words here.
+    """
+
+    start: str
+    terms: list[Term]
+    warnings: list[str]
+    has_other_changes: bool
+    approved_by: list[str]
+
+
+def describe_terms(terms: Terms, language: str) -> list[Term]:
+    """Return what a member pays, whom it asks, and who computes."""
+    return [
+        Term(translate(language, label), translate(language, value))
+        for label, value in (*_prices(terms.prices, language), *_organisation(terms, language))
+    ]
+
+
+def describe_rule_change(log: LogState, start: str, language: str) -> RuleChange:
+    """Compare the charter that starts on a day with the one of the day before."""
+    days = add_days(start, -1), start
+    old, new = (community_terms(log, day) for day in days)
+    earlier = {term.label: term.value for term in describe_terms(old, language)}
+    old_warnings, new_warnings = (
+        visibility(log.deployment_on(day), terms, language).warnings
+        for day, terms in zip(days, (old, new), strict=True)
+    )
+    organisations = log.charter_on(days[0]).organisations
+    approvers = next(item.approvers for item in reversed(log.charters) if item.start_day <= start)
+    return RuleChange(
+        start=start,
+        terms=[
+            replace(term, before=earlier.get(term.label, ""))
+            for term in describe_terms(new, language)
+            if term.value != earlier.get(term.label)
+        ],
+        warnings=[warning for warning in new_warnings if warning not in old_warnings],
+        has_other_changes=_differs_otherwise(*map(log.charter_on, days)),
+        approved_by=list(dict.fromkeys(organisations.get(node) or node for node in approvers)),
+    )
+
+
+def _differs_otherwise(old: Charter, new: Charter) -> bool:
+    unchanged = {key: getattr(old.deployment, key) for key in _WORDED_KEYS}
+    if replace(new.deployment, **unchanged) != old.deployment:
+        return True
+    return (old.files, old.buses, old.rules_version) != (new.files, new.buses, new.rules_version)
+
+
+def _prices(prices: Prices | None, language: str) -> Iterator[tuple[Notice, Notice | str]]:
+    statements = make_notice("term_statements", "Statements")
+    if prices is None:
+        yield statements, _NONE
+        return
+    currency = prices.currency
+    yield make_notice("term_price", "Price of shared energy"), _shared_price(prices, language)
+    yield (
+        make_notice("term_network_fee", "Network fee on shared energy"),
+        format_price(language, prices.network_fee_per_kwh, currency)
+        if prices.network_fee_per_kwh
+        else _NONE,
+    )
+    fee = format_amount(language, prices.membership_fee, currency)
+    yield (
+        make_notice("term_membership_fee", "Membership fee"),
+        make_notice("term_per_month", "{amount} a month", amount=fee)
+        if prices.membership_fee
+        else _NONE,
+    )
+    yield (
+        make_notice("term_vat", "VAT"),
+        make_notice(
+            "term_vat_added", "{percent:g} % on top of all charges", percent=prices.vat_percent
+        )
+        if prices.vat_percent
+        else _NONE,
+    )
+    yield (
+        make_notice("term_grid_energy", "Energy from the grid"),
+        make_notice("term_grid_by_community", "Billed by the community, in place of a supplier")
+        if prices.bills_grid_energy
+        else make_notice("term_grid_by_supplier", "Billed by your own supplier"),
+    )
+    yield statements, _PERIODS[prices.billing_period]
+    if prices.has_contracts:
+        yield (
+            make_notice("term_contracts", "Individual contracts"),
+            make_notice("term_contracts_ask", "Your prices can differ. Ask the operator."),
+        )
+
+
+def _shared_price(prices: Prices, language: str) -> Notice | str:
+    if prices.price_rule is None:
+        return format_price(language, prices.price_per_kwh, prices.currency)
+    if prices.price_rule == "mean":
+        return make_notice("term_price_mean", "Halfway between the grid's buying and selling price")
+    return make_notice(
+        "term_price_dynamic", "Between the grid's buying and selling price, by supply and demand"
+    )
+
+
+def _organisation(terms: Terms, language: str) -> Iterator[tuple[Notice, Notice | str]]:
+    yield make_notice("term_operator", "Operator"), terms.operator
+    yield (
+        make_notice("term_contact", "Contact"),
+        terms.contact or make_notice("term_no_contact", "Not stated"),
+    )
+    yield (
+        make_notice("term_parties", "Computing parties run by"),
+        format_list(language, list(terms.parties_by_organisation)),
+    )
+    yield (
+        make_notice("term_approvals", "Approvals for a new member"),
+        str(terms.join_approvals),
+    )
+    yield (make_notice("term_notice", "Days of notice for new rules"), str(terms.notice_days))
