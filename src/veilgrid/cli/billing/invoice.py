@@ -1,6 +1,7 @@
 """``veilgrid invoice``, and the options and messages that ``veilgrid bill`` shares with it."""
 
 import json
+import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import datetime
@@ -11,7 +12,7 @@ import click
 
 from veilgrid.cli.console import escape_controls
 from veilgrid.cli.warnings import print_warnings
-from veilgrid.errors import VeilgridError
+from veilgrid.errors import Finding, InputError, VeilgridError
 from veilgrid.invoicing.issuing import DUE_DAYS, Amount, IssuedInvoices, issue_invoices
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
@@ -52,7 +53,7 @@ def resumable() -> Iterator[None]:
 
 
 @click.command()
-@click.argument("period", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@click.argument("period", type=click.Path(file_okay=False, path_type=Path))
 @click.option(
     "--addresses",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
@@ -82,14 +83,15 @@ def invoice(
 ) -> int:
     """Issue the invoices, credit notes and SEPA files of a closed billing period.
 
-    PERIOD is a period's folder in an archive, such as bills/2026-06. Only what the period still
-    lacks is written, to the folder invoices beside it.
+    PERIOD is a period's folder in an archive, such as bills/2026-06; a month also stands for the
+    only period in it, such as a community's first. Only what the period still lacks is
+    written, to the folder invoices beside it.
 
     Needs the extra: pip install "veilgrid[invoices]".
     """
     with resumable():
         issued = issue_invoices(
-            period,
+            _find_period(period),
             addresses,
             issue_date=issue_date.date() if issue_date else None,
             due_days=due_days,
@@ -102,6 +104,20 @@ def invoice(
             click.echo(json.dumps(issued.to_dict()))
         print_invoices(issued, is_preview=preview, to_stderr=as_json)
     return 0
+
+
+def _find_period(path: Path) -> Path:
+    """Return a period's folder, or the only one that covers a part of the month that is named."""
+    if path.exists():
+        return path
+    periods = sorted(folder for folder in path.parent.glob("[0-9]*") if folder.is_dir())
+    parts = [folder for folder in periods if folder.name.startswith(f"{path.name}-")]
+    if len(parts) == 1 and re.fullmatch(r"[0-9]{4}-[0-9]{2}", path.name):
+        click.echo(f"the only period in {path.name} is {parts[0].name}", err=True)
+        return parts[0]
+    names = ", ".join(folder.name for folder in parts or periods)
+    advice = f"choose from {names}" if names else f"{path.parent} holds no closed period yet"
+    raise InputError([Finding(str(path), "does not exist", advice)])
 
 
 def print_invoices(issued: IssuedInvoices, *, is_preview: bool, to_stderr: bool) -> None:
