@@ -90,6 +90,28 @@ def test_a_second_organisation_confirms_each_household(community: ChangingCommun
     assert community.members("cleo") == {"anna-site"}
 
 
+def test_a_member_is_corrected_without_a_new_membership(community: ChangingCommunity) -> None:
+    before = community.state().members["anna-site"]
+    change = community.call("member", "correct", "dso", "home-1", "--power", 11, "--name", "Anna A")
+    assert "power in kW: null -> 11.0" in veilgrid("charter", "show", community.home / "coop")
+    community.approve(change, "coop")
+    community.approve(
+        community.call("member", "correct", "dso", "anna", "--metering-point", "DE 1"), "coop"
+    )
+    shown = community.call("charter", "show", "anna")["members"][0]
+    assert (shown["name"], shown["metering_point"], shown["power_kw"]) == ("Anna A", "DE 1", 11)
+    assert community.state().members["anna-site"].entry() == before.entry()
+    community.approve(community.join("cleo", community.invite("home-2", "cleo")), "coop")
+    for arguments, remedy in {
+        ("anna", "--power", 11): "give another --name",
+        ("anna", "--power", 500): "member_power_max_kw=500",
+        ("cleo", "--metering-point", "de-1"): "correct DIR anna --metering-point ''",
+        ("home-3", "--power", 11): "invite again",
+    }.items():
+        with pytest.raises(InputError, match=remedy):
+            community.call("member", "correct", "dso", *arguments)
+
+
 def test_a_new_price_is_shown_beforehand_and_needs_no_operator(
     community: ChangingCommunity,
 ) -> None:

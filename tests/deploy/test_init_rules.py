@@ -2,6 +2,7 @@
 
 import json
 
+import click
 import pytest
 from click.testing import CliRunner
 
@@ -34,6 +35,7 @@ def test_the_options_reach_the_bill_and_the_control(run_init):
         *("--community-price", "dynamic", "--network-fee", "2 ct/kWh", "--key", "hybrid"),
         *("--shared-only", "--no-grid-energy-sharing", "--max-power", 30, "--hosted", "home-2"),
         *("--flexibility", "90 ct/kWh", "--compare-offers"),
+        *("--host", "club.example.org", "--membership-fee", "", "--vat", 0),
     )
     assert deployment.compare_offers
     assert (deployment.flexibility.sources, deployment.flexibility.price_per_kwh) == (
@@ -119,6 +121,90 @@ def test_grid_energy_is_billed_by_default_but_not_silently(
     deployment, warnings = run_init("--community-price", "dynamic", *choice)
     assert billing_rules(deployment)["shared_only"] == is_shared_only
     assert any("pays for that twice" in warning for warning in warnings) == is_warned
+
+
+def test_without_a_terminal_the_defaults_stay_and_are_named(run_init):
+    deployment, warnings = run_init("--community-price", "dynamic", "--shared-only", "--vat", 0)
+    assert (deployment.attested, len(deployment.hosted_members)) == (True, 6)
+    assert [entry.role for entry in deployment.process].count("party") == 3
+    assert warnings[-1].startswith("--host, --network-fee, --membership-fee: not given, so only")
+
+
+@pytest.fixture
+def interview(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("veilgrid.cli.deploy.init.is_attended", lambda: True)
+    veilgrid("new", "street", "street", "--empty")
+
+    def run(*options, answers):
+        arguments = ["dso", "--scenario", "street", *map(str, options)]
+        text = "".join(f"{answer}\n" for answer in answers)
+        return CliRunner().invoke(init, arguments, input=text, standalone_mode=False)
+
+    return run
+
+
+def test_enter_chooses_the_safe_answers_and_a_wrong_answer_is_asked_again(interview, tmp_path):
+    who = ["", "", "a@example.org", "club.example.org:80", "club.example.org"]
+    schedule = ["Mars", "", "noon", ""]
+    bills = ["", "", "3", "", "", "", "0.19", "19 %"]
+    members = ["", "home-9", ""]
+    answers = [*who, *schedule, "", *bills[1:], *members]
+    result = interview("--community-price", "mean", answers=answers)
+    assert result.exception is None, result.output
+    deployment = read_deployment(tmp_path / "dso" / "deployment.toml")
+    assert (deployment.shared_only, deployment.vat_percent, deployment.zone) == (
+        True,
+        19,
+        "Europe/Berlin",
+    )
+    assert (deployment.attested, deployment.hosted_members) == (False, ())
+    assert {e.host for e in deployment.process if e.port} == {"club.example.org"}
+    assert "--community-price)" not in result.output
+    assert "warning" not in result.output
+    assert "ports 47000, 47001, 47002, 47003, 47004, 47250 at club.example.org" in result.output
+    assert result.output.split("The terms of dso:\n")[1].split("\n  ") == [
+        "  Members pay each other the mean of the grid's selling and buying prices for shared "
+        "energy.",
+        "There are no fees.",
+        "There is a bill for each month, which adds 19 % VAT.",
+        "Each member pays its own supplier for energy from the grid.",
+        "The computing parties are run by dso (4).",
+        "dso alone could read the members' plans and readings.",
+        "dso sees every statement, and any meter files that it receives.",
+        "dso admits and removes members.",
+        "New rules start 14 days after their approval.",
+        "Contact: a@example.org\n",
+    ]
+    assert "--invitation" in veilgrid("member", "invite", "dso", "home-1")
+
+
+GIVEN = (
+    *("--name", "n", "--contact", "c", "--host", "h", "--zone", "Europe/Berlin"),
+    *("--closes", "13:30", "--community-price", "mean", "--shared-only", "--network-fee", ""),
+    *("--membership-fee", "", "--vat", 0, "--max-power", 30, "--hosted", "home-1"),
+)
+
+
+def test_the_source_of_prices_is_tried_before_anything_is_written(interview, tmp_path):
+    (tmp_path / "good.csv").write_text(
+        "time,buy [EUR/kWh],sell [EUR/kWh]\n00:00,0.05,0\n12:00,0.11,0\n"
+    )
+    options = ("--alone", *GIVEN, "--prices", "gone.csv")
+    assert isinstance(interview(*options, answers=["none"]).exception, click.Abort)
+    assert not (tmp_path / "dso").exists()
+    output = interview(*options, answers=["none", "", "good.csv", "18 ct/kWh"]).output
+    assert "prices cannot be read: the file cannot be read" in output
+    assert "from 0.2300 to 0.2900 EUR" in " ".join(output.split())
+    buy = read_inputs_file(tmp_path / "dso" / "inputs.toml").buy
+    assert (buy.source, buy.surcharge_per_kwh) == (str(tmp_path / "good.csv"), 0.18)
+
+
+def test_two_approvals_are_recommended_if_another_organisation_takes_part(interview, tmp_path):
+    veilgrid("join", "coop", "--role", "party", "--base-port", 4000)
+    result = interview(*GIVEN, "--prices", "fixed", "--request", "coop/coop.request", answers=[""])
+    assert "2 organisations confirm each new member" in result.output
+    assert "n alone could read" in result.output, "it runs two of three parties"
 
 
 def test_rules_that_cannot_apply_are_rejected(run_init, tmp_path):

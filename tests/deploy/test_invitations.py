@@ -433,7 +433,7 @@ def test_a_routine_bundle_approves_nothing_that_is_unread_or_exposes_readings(
         with pytest.raises(SetupError, match=message):
             install(**arguments)
     with (
-        patch("veilgrid.cli.deploy.join._is_attended", return_value=True),
+        patch("veilgrid.cli.deploy.join.is_attended", return_value=True),
         patch("click.confirm", return_value=False) as confirm,
     ):
         assert "nothing needs to be installed" in install(network_fee="9 ct/kWh")
@@ -462,22 +462,24 @@ def test_only_vacant_customer_connections_can_be_invited(community: ChangingComm
     assert unknown.problem == "does not exist in the network"
     assert junction.problem == "is a junction bus, not a customer's connection"
     assert taken.problem == "is not vacant: it belongs to anna-site"
-    assert unknown.advice == "vacant buses: home-2, home-3, home-4, home-5, home-6"
+    assert "`veilgrid member correct DIR anna` changes its power" in taken.advice
+    assert unknown.advice.endswith("vacant buses: home-2, home-3, home-4, home-5, home-6")
 
 
-def test_the_operators_first_commands_work_as_the_manual_has_them(
+def test_three_organisations_join_before_the_founding(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
     for number, name in enumerate(("coop", "third", "fourth"), 1):
         veilgrid("join", name, "--role", "party", "--base-port", 47_000 + 100 * number)
         shutil.copy(f"{name}/{name}.request", tmp_path)
-    page = (Path(__file__).parents[2] / "docs" / "operator.md").read_text()
-    *commands, last = re.findall(r"^    veilgrid (.*)$", page.split("\n## ")[1], re.MULTILINE)
-    output = "".join(veilgrid(*shlex.split(command)) for command in commands)
-    assert (len(commands), last, output.count("--invitation")) == (3, "up dso", 3)
-    assert "warning" not in output
-    assert "surcharge_per_kwh = 0.18" in Path("dso/inputs.toml").read_text()
+    veilgrid("new", "street", "my-street", "--empty")
+    requests = [f"--request={name}.request" for name in ("coop", "third", "fourth")]
+    options = ("--closes", "13:30", "--community-price", "dynamic", *requests)
+    output = veilgrid("init", "dso", "--scenario", "my-street", *options)
+    assert "run by dso (1), coop (1), third (1), fourth (1)." in output
+    assert "It takes 2 parties together" in output
+    assert "the operator alone admits members" in output
     assert "new certificates for coop-party, " in veilgrid("key", "rotate", "dso")
     printed_keys = re.findall("[0-9a-f]{32}", veilgrid("join", "third", "dso/bundles/third.bundle"))
     assert json.loads(veilgrid("key", "show", "third", "--json"))["sound"]

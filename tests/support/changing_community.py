@@ -19,7 +19,7 @@ from veilgrid.community.settings import DAILY_INPUTS_PORT_OFFSET
 PARTY_HOSTS = ("coop", "third", "fourth")
 _LATECOMERS = (
     *(f"{name}-site" for name in ("cleo", "dora", "home-2", "home-3", "flat-1a", "home-7")),
-    *("town-party", "town-operator"),
+    *("town-party", "town-operator", "bank-party"),
 )
 
 
@@ -46,7 +46,7 @@ class ChangingCommunity:
 
     def __init__(self, home: Path) -> None:
         self.home, self.dso = home, home / "dso"
-        hosts = [Host.open(home / name) for name in ("dso", *PARTY_HOSTS, "anna")]
+        hosts = [Host.open(home / n) for n in ("dso", *PARTY_HOSTS, "anna") if (home / n).exists()]
         processes = [process for host in hosts for process in host.processes]
         self.world = LogWorld(processes, reads_files=True, spare=_LATECOMERS)
 

@@ -206,6 +206,16 @@ def make_request(
     return path
 
 
+def set_requested_address(path: Path, host: str, port: int) -> None:
+    """Put another address into the request for one process. Its keys stay."""
+    check_host(host, "--host", "give a port with --base-port")
+    request = read_request(path)
+    process = request.processes[0]
+    entry = msgspec.structs.replace(process.entry, host=host, port=port)
+    processes = (msgspec.structs.replace(process, entry=entry),)
+    write_public(path, encode_request(msgspec.structs.replace(request, processes=processes)))
+
+
 def encode_request(request: SigningRequest) -> bytes:
     """Return the contents of a request file."""
     return msgspec.json.format(msgspec.json.encode(request)) + b"\n"

@@ -32,13 +32,18 @@ def create_folder(folder: Path, fill: Callable[[Path, Path], T]) -> T:
         The folder exists and is not empty, or cannot be written.
     """
     target = folder.absolute()
-    if target.exists() and (not target.is_dir() or any(target.iterdir())):
-        raise SetupError(f"{target} exists already; remove it or choose another folder")
+    check_new_folder(target)
     try:
         with atomic_folder(target, mode=PRIVATE_FOLDER) as temporary:
             return fill(temporary, target)
     except OSError as error:
         raise SetupError(f"{target} cannot be written: {error.strerror or error}") from error
+
+
+def check_new_folder(folder: Path) -> None:
+    """Raise a `SetupError` if a folder exists and is not empty."""
+    if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
+        raise SetupError(f"{folder.absolute()} exists already; remove it or choose another folder")
 
 
 def write_new(path: Path, text: str) -> None:

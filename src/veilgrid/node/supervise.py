@@ -1,12 +1,11 @@
 """Run all processes of a deployment folder whose keys are on this host [deploy 3]."""
 
-import math
 import signal
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from veilgrid.admin.maintenance import try_renewal
 from veilgrid.admin.preflight import check_files
@@ -17,10 +16,13 @@ from veilgrid.community.settings import (
     read_deployment,
     read_settings,
 )
-from veilgrid.errors import SetupError
+from veilgrid.errors import SetupError, VeilgridError
 from veilgrid.node.process_lock import check_not_running
 from veilgrid.runtime.supervisor.lifecycle import Launched, Supervisor, spawn_python
 from veilgrid.runtime.supervisor.lifeline import SHUTDOWN_TIMEOUT_S, lifeline
+
+_RETIREMENT_PERIOD_S: Final = 600.0
+_POLL_S: Final = 1.0
 
 
 def is_deployment(path: Path) -> bool:
@@ -42,7 +44,8 @@ def run_host(folder: Path, options: Sequence[str], log: Callable[[str], None]) -
     """Supervise the processes of this host until all have ended, or until SIGTERM or SIGINT.
 
     Crashed processes are restarted any number of times. SIGHUP is forwarded to all processes.
-    If the supervisor is killed, they stop by themselves.
+    If the supervisor is killed, they stop by themselves. A party that the operator has handed over
+    is stopped and deleted once the community no longer needs it.
 
     Parameters
     ----------
@@ -67,11 +70,14 @@ def run_host(folder: Path, options: Sequence[str], log: Callable[[str], None]) -
     files = local_node_files(folder)
     _check_all_files(files)
     with lifeline() as spawn_options:
-        return _supervise(files, partial(_launch_node, options, spawn_options), log)
+        return _supervise(folder, files, partial(_launch_node, options, spawn_options), log)
 
 
 def _supervise(
-    files: Sequence[Path], launch: Callable[[Path], Launched], log: Callable[[str], None]
+    folder: Path,
+    files: Sequence[Path],
+    launch: Callable[[Path], Launched],
+    log: Callable[[str], None],
 ) -> int:
     signals: list[int] = []
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
@@ -80,16 +86,49 @@ def _supervise(
     try:
         for path in files:
             supervisor.start(path.stem, partial(launch, path))
-        while supervisor.wait_until(lambda: bool(signals), math.inf):
-            if signals.pop(0) != signal.SIGHUP:
-                return 0
-            supervisor.send_signal(signal.SIGHUP)
+        checked_s = time.time()
+        while not all(supervisor.has_ended(path.stem) for path in files):
+            if supervisor.wait_until(lambda: bool(signals), _POLL_S):
+                if signals.pop(0) != signal.SIGHUP:
+                    return 0
+                supervisor.send_signal(signal.SIGHUP)
+            if abs(time.time() - checked_s) >= _RETIREMENT_PERIOD_S:
+                checked_s = time.time()
+                retired = _retire_parties(folder, files, supervisor, log)
+                files = [path for path in files if path.stem not in retired]
         return max(
             process_exit.code for path in files if (process_exit := supervisor.exit_of(path.stem))
         )
     finally:
         supervisor.stop(lambda: supervisor.send_signal(signal.SIGTERM), SHUTDOWN_TIMEOUT_S)
         supervisor.close()
+
+
+def _retire_parties(
+    folder: Path, files: Sequence[Path], supervisor: Supervisor, log: Callable[[str], None]
+) -> list[str]:
+    """Stop and delete the parties that have been handed over, and return their names."""
+    if sum(path.stem.startswith("party-") for path in files) < 2:
+        return []
+    # Imported here, so that other supervisors do not load the log and billing.
+    from veilgrid.admin.members.handover import delete_party, retired_parties
+    from veilgrid.admin.members.host import Host
+
+    retired = []
+    try:
+        if not read_deployment(folder / DEPLOYMENT_FILE).daily_inputs_port:
+            return []
+        for settings in retired_parties(Host.open(folder)):
+            supervisor.kill(settings.path.stem)
+            retired.append(settings.path.stem)
+            delete_party(settings)
+            log(
+                f"{settings.node} has been handed over, so it is stopped, and its keys, "
+                f"{settings.state_folder} and {settings.path} are deleted"
+            )
+    except (VeilgridError, OSError) as error:
+        log(f"parties that have been handed over cannot be retired now: {error}")
+    return retired
 
 
 def _check_all_files(files: Sequence[Path]) -> None:

@@ -1,4 +1,4 @@
-"""Single-use invitations, with which a member joins a running deployment [deploy 6].
+"""Single-use invitations, with which a member or a party joins a running deployment [deploy 6].
 
 An invitation is the operator's approval, given in advance for certain buses. It is one line of
 text that holds the operator's address and public key, the ID of the community's log, and a private
@@ -15,7 +15,8 @@ from typing import Final
 import msgspec
 
 from veilgrid.admin.enrolment import REQUESTS_FOLDER
-from veilgrid.errors import Finding, InputError
+from veilgrid.errors import InputError
+from veilgrid.i18n.notices import NoticeFinding, make_notice
 from veilgrid.pki import is_valid_name, write_public
 from veilgrid.runtime.posix import wait_for_lock
 from veilgrid.signature import KEY_LENGTH
@@ -33,7 +34,8 @@ class MemberInvitation(msgspec.Struct, frozen=True, kw_only=True, array_like=Tru
     host, port, operator, operator_key
         The address, the process name and the public signing key of the operator.
     name, buses
-        The name of the new member and the buses that it may take.
+        The name of the new member and the buses that it may take. Without buses, the invitation is
+        for an organisation that takes over a party.
     seed
         The private key that authenticates the member's request.
     log_id
@@ -48,6 +50,11 @@ class MemberInvitation(msgspec.Struct, frozen=True, kw_only=True, array_like=Tru
     buses: tuple[str, ...]
     seed: bytes
     log_id: bytes = b""
+
+    @property
+    def is_for_party(self) -> bool:
+        """Whether it hands one of the operator's parties over."""
+        return not self.buses
 
 
 class IssuedInvitation(msgspec.Struct, frozen=True, kw_only=True):
@@ -78,6 +85,11 @@ class IssuedInvitation(msgspec.Struct, frozen=True, kw_only=True):
     power_kw: float = 0.0
     is_restore: bool = False
 
+    @property
+    def is_for_party(self) -> bool:
+        """Whether it hands one of the operator's parties over."""
+        return not self.buses
+
 
 def encode_invitation(invitation: MemberInvitation) -> str:
     """Return an invitation as one token that needs no quoting in a shell."""
@@ -102,7 +114,12 @@ def decode_invitation(token: str) -> MemberInvitation:
     except (ValueError, msgspec.DecodeError):
         pass
     advice = f"paste the whole token that begins with {_TOKEN_PREFIX}"
-    raise InputError([Finding("--invitation", "is incomplete or not an invitation", advice)])
+    notice = make_notice(
+        "invitation_incomplete",
+        "This is not a complete invitation. Paste the whole line that you were sent.",
+    )
+    problem = "is incomplete or not an invitation"
+    raise InputError([NoticeFinding("--invitation", problem, advice, notice=notice)])
 
 
 @contextlib.contextmanager

@@ -1,4 +1,4 @@
-"""The member's side of the joining port: look at an invitation, join with it, and leave."""
+"""The newcomer's side of the joining port: look at an invitation, join with it, and leave."""
 
 import time
 from pathlib import Path
@@ -6,7 +6,12 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from veilgrid.admin.enrolment import REQUEST_SUFFIX, make_request, read_request
+from veilgrid.admin.enrolment import (
+    REQUEST_SUFFIX,
+    make_request,
+    read_request,
+    set_requested_address,
+)
 from veilgrid.admin.members.admission import Admission, decode_admission, install_admission
 from veilgrid.admin.members.descriptions import (
     change_id,
@@ -24,6 +29,7 @@ from veilgrid.community.log.records import Join, Leave, Rejection, ReplaceKey, d
 from veilgrid.community.log.view import LogState
 from veilgrid.community.settings import DEPLOYMENT_FILE, ProcessEntry, Settings
 from veilgrid.errors import Finding, InputError, SetupError, Unreachable
+from veilgrid.i18n.notices import NoticeFinding, as_finding, make_notice
 from veilgrid.secret import Secret
 from veilgrid.signature import Signer
 
@@ -89,6 +95,13 @@ def join_with_invitation(folder: Path, invitation: MemberInvitation) -> Joined:
     SetupError
         The response does not prove the log that the invitation names.
     """
+    if invitation.is_for_party:
+        notice = make_notice(
+            "invitation_for_party",
+            "This invitation is for an organisation that takes over a computing party, not for a "
+            "household. Run it as a command on that organisation's computer.",
+        )
+        raise InputError([as_finding(notice, "--invitation")])
     path = folder / f"{invitation.name}{REQUEST_SUFFIX}"
     if not path.is_file() or _is_of_another_community(folder, invitation):
         make_request(folder, invitation.name, (), invitation.buses, "127.0.0.1", 0)
@@ -101,6 +114,20 @@ def join_with_invitation(folder: Path, invitation: MemberInvitation) -> Joined:
     ):
         raise SetupError("the operator has proposed another key or bus; nothing was installed")
     return join_with_admission(folder, admission)
+
+
+def take_over_party(folder: Path, invitation: MemberInvitation, host: str, port: int) -> Joined:
+    """Generate a party's keys, have the operator propose it at an address, and write its files.
+
+    It may be repeated, and raises the same errors as :func:`join_with_invitation`.
+    """
+    path = folder / f"{invitation.name}{REQUEST_SUFFIX}"
+    if not path.is_file() or _is_of_another_community(folder, invitation):
+        make_request(folder, invitation.name, ("party",), (), host, port)
+    elif not (folder / DEPLOYMENT_FILE).exists():
+        set_requested_address(path, host, port)
+    # Installing it checks that the charter has the requested key and address.
+    return join_with_admission(folder, _request(invitation, "join", path.read_bytes()))
 
 
 def join_with_admission(folder: Path, admission: Admission) -> Joined:
@@ -162,12 +189,27 @@ def _request(
             (invitation.host, invitation.port), invitation.operator_key, signed
         )
     except Unreachable as error:
-        advice = "run the same command again when the operator's processes are running"
-        raise Unreachable(f"{error}; {advice}") from None
+        notice = make_notice(
+            "joining_unreachable",
+            "The community does not answer: {problem}. Try again when its computer is running.",
+            problem=str(error),
+        )
+        raise Unreachable(notice) from None
     if response.is_temporary:
-        raise Unreachable(f"{printable(response.error)}; run the same command again later")
+        notice = make_notice(
+            "joining_not_yet",
+            "The community is not ready: {problem}. Try again later.",
+            problem=printable(response.error),
+        )
+        raise Unreachable(notice)
     if response.error:
-        raise InputError([Finding("--invitation", f"was rejected: {printable(response.error)}")])
+        notice = make_notice(
+            "invitation_rejected",
+            "The community rejects this invitation. It works only once and for a limited time, so "
+            "ask for a new one.",
+        )
+        problem = f"was rejected: {printable(response.error)}"
+        raise InputError([NoticeFinding("--invitation", problem, notice=notice)])
     if (admission := decode_admission(response.result)) is None:
         raise SetupError("the operator's response is malformed; use the same version of veilgrid")
     return msgspec.structs.replace(admission, log_id=invitation.log_id or admission.log_id)

@@ -1,4 +1,4 @@
-"""Invite, admit, restore and remove the members of a running community [deploy 6].
+"""Invite, admit, correct, restore and remove the members of a running community [deploy 6].
 
 A bus without a member is *vacant*. It belongs to the operator's own site process until a member
 takes it over. Every change is proposed to the community's log, and counts from the next plan.
@@ -33,10 +33,19 @@ from veilgrid.admin.members.invitations import (
 from veilgrid.admin.members.network import public_scenario
 from veilgrid.community.log.changes import has_plain_texts
 from veilgrid.community.log.folder import log_id
-from veilgrid.community.log.records import Join, Remove, ReplaceKey, Withdraw, digest
+from veilgrid.community.log.records import (
+    Amend,
+    Join,
+    Remove,
+    ReplaceKey,
+    Withdraw,
+    digest,
+    meter_key,
+)
 from veilgrid.community.log.view import LogState, Membership
 from veilgrid.community.settings import ProcessEntry
 from veilgrid.errors import Finding, InputError, Unreachable, VeilgridError
+from veilgrid.i18n.notices import NoticeFinding, make_notice
 from veilgrid.pki import check_name, is_valid_name, write_private, write_public
 from veilgrid.runtime.audit_log import fresh_signer
 
@@ -55,20 +64,23 @@ def invite_members(
     InputError
         A name is invalid or in use, or a bus is not vacant. No invitation is issued then.
     """
-    host = _operator_host(folder)
+    host = operator_host(folder)
     state, findings = host.expected_state(), list[Finding]()
     for name, buses in buses_by_name.items():
         if is_valid_name(f"{name}-site"):
             findings += _conflicts(state, name, buses)
         else:
             advice = "give --name with at most 59 letters, digits, '.', '_' and '-'"
-            findings.append(Finding(name, "cannot be the name of a member", advice))
+            notice = make_notice(
+                "member_name_invalid",
+                "{name} cannot be a member's short name. Use letters, digits and hyphens.",
+                name=name,
+            )
+            problem = "cannot be the name of a member"
+            findings.append(NoticeFinding(name, problem, advice, notice=notice))
     if metering_point and len(buses_by_name) > 1:
         findings.append(Finding("--metering-point", "is for one member", "invite each by itself"))
-    if not has_plain_texts(Join("", "", (), metering_point=metering_point)):
-        advice = "type it again; a copied text can hold letters that only look like these"
-        problem = f"{metering_point!a} has characters other than printable ASCII"
-        findings.append(Finding("--metering-point", problem, advice))
+    findings += _metering_point_errors(metering_point)
     if findings:
         raise InputError(findings)
     terms = IssuedInvitation(
@@ -81,14 +93,14 @@ def invite_members(
     )
     with lock_issued(folder):
         return [
-            _issue(host, state, name, msgspec.structs.replace(terms, buses=buses))
+            issue(host, state, name, msgspec.structs.replace(terms, buses=buses))
             for name, buses in buses_by_name.items()
         ]
 
 
 def invite_to_restore(folder: Path, name: str, expires_s: float) -> MemberInvitation:
     """Return an invitation with which a member that has lost its disk gets a new key."""
-    host = _operator_host(folder)
+    host = operator_host(folder)
     join = _present_member(state := host.state(), name).join
     if not join.node.endswith("-site"):
         raise InputError([Finding(join.node, "has not joined with keys of its own")])
@@ -96,7 +108,7 @@ def invite_to_restore(folder: Path, name: str, expires_s: float) -> MemberInvita
         buses=join.buses, verify_key="", expires_s=expires_s, status_port=0, is_restore=True
     )
     with lock_issued(folder):
-        return _issue(host, state, join.node.removesuffix("-site"), terms)
+        return issue(host, state, join.node.removesuffix("-site"), terms)
 
 
 def vacant_buses(state: LogState) -> list[str]:
@@ -118,7 +130,7 @@ def unused_name(folder: Path, bus: str) -> str:
 
 def used_names(folder: Path) -> set[str]:
     """Return the names of the present and former members."""
-    nodes = _operator_host(folder).expected_state().members
+    nodes = operator_host(folder).expected_state().members
     requests = (folder / REQUESTS_FOLDER).glob(f"*{REQUEST_SUFFIX}")
     return {node.removesuffix("-site") for node in nodes} | {path.stem for path in requests}
 
@@ -140,7 +152,7 @@ def admit_invited(host: Host, name: str, request_data: bytes | None, now_s: floa
     if issued is None:
         raise InputError([Finding(f"the invitation of {name}", "is unknown")])
     if request_data is None:
-        _check_unused(name, issued, now_s)
+        check_unused(name, issued, now_s)
         return make_admission(host, None)
     request = decode_request(request_data, name)
     entry = _site_entry(request, name)
@@ -153,7 +165,7 @@ def admit_invited(host: Host, name: str, request_data: bytes | None, now_s: floa
         else _join(state, entry, issued.metering_point, issued.power_kw)
     )
     if issued.used_by not in ("", entry.verify_key) or not _is_admitted(state, change):
-        _check_unused(name, issued, now_s)
+        check_unused(name, issued, now_s)
     # This comes first, because the process may stop while it waits for the log.
     save_issued(host.folder, name, msgspec.structs.replace(issued, used_by=entry.verify_key))
     try:
@@ -197,7 +209,7 @@ def write_admission(host: Host, request: SigningRequest, admission: bytes) -> Pa
 def remove_member(folder: Path, name: str) -> tuple[str, Outcome]:
     """Propose the end of a membership; return its site process and the progress.
 
-    ``name`` is that of the member or of its process. No data are deleted.
+    ``name`` is that of the member, of its process or of its bus. No data are deleted.
     """
     host = Host.open(folder)
     host.approvers()
@@ -205,7 +217,75 @@ def remove_member(folder: Path, name: str) -> tuple[str, Outcome]:
     return node, host.propose(Remove(node))
 
 
-def _operator_host(folder: Path) -> Host:
+def correct_member(
+    folder: Path,
+    name: str,
+    *,
+    new_name: str | None = None,
+    metering_point: str | None = None,
+    power_kw: float | None = None,
+) -> tuple[str, Outcome]:
+    """Propose other details for a member; return its site process and the progress.
+
+    A value of None stays as it is. The member keeps its key, its account and its folder.
+
+    Raises
+    ------
+    InputError
+        There is no such member, a value is invalid, or nothing would change.
+    """
+    host = Host.open(folder)
+    host.approvers()
+    state = host.expected_state()
+    old = _present_member(state, name).details()
+    change = Amend(
+        old.node,
+        old.name if new_name is None else new_name.strip(),
+        old.metering_point if metering_point is None else metering_point.strip(),
+        old.power_kw if power_kw is None else power_kw,
+    )
+    findings = list(_metering_point_errors(change.metering_point))
+    findings += _taken_meter_errors(state, change)
+    findings += power_errors(state, power_kw or 0.0)
+    if change == Amend(old.node, old.name, old.metering_point, old.power_kw):
+        notice = make_notice("member_unchanged", "These are the member's details already.")
+        advice = "give another --name, --metering-point or --power"
+        findings.append(NoticeFinding(name, "has these details already", advice, notice=notice))
+    if findings:
+        raise InputError(findings)
+    return old.node, host.propose(change)
+
+
+def power_errors(state: LogState, power_kw: float) -> Iterator[Finding]:
+    """Yield a finding if the community's largest connection would cut a member's power."""
+    largest_kw = state.charters[-1].charter.deployment.member_power_max_kw
+    if power_kw > largest_kw:
+        notice = make_notice(
+            "power_above_largest",
+            "The community's rules allow connections of up to {kw:.0f} kW. Raise that limit first.",
+            kw=largest_kw,
+        )
+        problem = f"is above the community's largest connection of {largest_kw:g} kW"
+        advice = f"raise that with `veilgrid charter set DIR member_power_max_kw={power_kw:g}`"
+        yield NoticeFinding("--power", problem, advice, notice=notice)
+
+
+def _taken_meter_errors(state: LogState, change: Amend) -> Iterator[Finding]:
+    meter = meter_key(change.metering_point)
+    for other in (member.details() for member in state.members.values() if not member.end_day):
+        if meter and other.node != change.node and meter_key(other.metering_point) == meter:
+            name = other.node.removesuffix("-site")
+            notice = make_notice(
+                "metering_point_taken",
+                "This metering point belongs to {name}. Correct that member first.",
+                name=other.name or name,
+            )
+            advice = f"clear it there with `veilgrid member correct DIR {name} --metering-point ''`"
+            yield NoticeFinding("--metering-point", f"belongs to {name}", advice, notice=notice)
+
+
+def operator_host(folder: Path) -> Host:
+    """Return the host of a folder, or raise an `InputError` unless it is the operator's."""
     if (host := Host.open(folder)).main.me.role != "operator":
         problem = "is not the operator's folder of a deployment with daily inputs"
         raise InputError([Finding(str(folder), problem, "a party can use `veilgrid member add`")])
@@ -216,12 +296,21 @@ def _present_member(state: LogState, name: str) -> Membership:
     members = {node: member for node, member in state.members.items() if not member.end_day}
     if member := members.get(name) or members.get(f"{name}-site"):
         return member
+    if member := members.get(_owners(state).get(name, "")):
+        return member
+    if name in state.charters[-1].charter.deployment.hosted_members:
+        advice = (
+            "its name is in inputs/addresses.csv and its meter in members.csv, and "
+            "`veilgrid charter set DIR hosted_members=...` ends its membership"
+        )
+        raise InputError([Finding(name, "is a member without a computer", advice)])
     names = (f"{node} at {', '.join(member.join.buses)}" for node, member in members.items())
-    advice = f"members: {'; '.join(names) or 'none'}"
+    advice = f"members: {'; '.join(names) or 'none'}; to correct an invitation, invite again"
     raise InputError([Finding(name, "is not a member's site process", advice)])
 
 
-def _issue(host: Host, state: LogState, name: str, terms: IssuedInvitation) -> MemberInvitation:
+def issue(host: Host, state: LogState, name: str, terms: IssuedInvitation) -> MemberInvitation:
+    """Record an invitation in place of an earlier one; the caller holds `lock_issued`."""
     deployment, signer = state.deployment_on(state.today), fresh_signer()
     operator = next(entry for entry in deployment.process if entry.role == "operator")
     if operator.verify_key != host.main.me.verify_key:
@@ -257,7 +346,8 @@ def _status_port(folder: Path, state: LogState) -> int:
     return port if port <= PORT_MAX else 0
 
 
-def _check_unused(name: str, issued: IssuedInvitation, now_s: float) -> None:
+def check_unused(name: str, issued: IssuedInvitation, now_s: float) -> None:
+    """Raise an `InputError` if an invitation has been used or has expired."""
     if issued.used_by or now_s > issued.expires_s:
         problem = "has been used" if issued.used_by else "has expired"
         advice = "ask the operator for a new one"
@@ -302,26 +392,64 @@ def _owners(state: LogState) -> dict[str, str]:
     return {bus: member.join.node for member in members for bus in member.join.buses}
 
 
+def _metering_point_errors(metering_point: str) -> Iterator[Finding]:
+    if not has_plain_texts(Join("", "", (), metering_point=metering_point)):
+        notice = make_notice(
+            "metering_point_characters",
+            "The metering point has unusual characters. Type it instead of copying it.",
+        )
+        advice = "type it again; a copied text can hold letters that only look like these"
+        problem = f"{metering_point!a} has characters other than printable ASCII"
+        yield NoticeFinding("--metering-point", problem, advice, notice=notice)
+
+
 def _conflicts(state: LogState, name: str, buses: Sequence[str]) -> Iterator[Finding]:
-    charter, owners = state.charters[-1].charter, _owners(state)
+    charter = state.charters[-1].charter
     if (member := state.members.get(f"{name}-site")) and not member.end_day:
-        advice = "choose another --name, or use `veilgrid member restore` if it has lost its disk"
-        yield Finding(name, "is a member already", advice)
+        notice = make_notice(
+            "member_name_taken", "{name} is a member already. Choose another name.", name=name
+        )
+        advice = f"choose another --name; {_remedies(name)}"
+        yield NoticeFinding(name, "is a member already", advice, notice=notice)
     elif member and member.join.buses != tuple(buses):
+        notice = make_notice(
+            "member_name_used",
+            "{name} was a member at another connection. Choose another name.",
+            name=name,
+        )
         problem = f"was the member at {', '.join(member.join.buses)}, and can return only there"
-        yield Finding(name, problem, "choose another --name")
+        yield NoticeFinding(name, problem, "choose another --name", notice=notice)
     if charter.deployment.attested:
         advice = "turn it off with `veilgrid charter set DIR attested=false`"
+        if not state.founded_day:
+            advice = "remove the folder, and found the community with `veilgrid init --alone`"
         yield Finding(name, "cannot provide the attestation evidence that is required", advice)
-    kinds = {str(bus.name): bus.kind for bus in public_scenario(charter).network.buses}
     vacant = vacant_buses(state)
-    for bus in (bus for bus in buses if bus not in vacant):
-        if bus not in kinds:
-            problem = "does not exist in the network"
-        elif kinds[bus] != "customer":
-            problem = f"is a {kinds[bus]} bus, not a customer's connection"
-        else:
-            problem = f"is not vacant: it belongs to {owners[bus]}"
-        yield Finding(f"bus {bus}", problem, f"vacant buses: {', '.join(vacant) or 'none'}")
+    yield from (_bus_conflict(state, bus, vacant) for bus in buses if bus not in vacant)
     if not buses or len(set(buses)) < len(buses):
         yield Finding(name, "names no bus, or the same bus twice")
+
+
+def _bus_conflict(state: LogState, bus: str, vacant: Sequence[str]) -> Finding:
+    choices = f"vacant buses: {', '.join(vacant) or 'none'}"
+    if owner := _owners(state).get(bus):
+        notice = make_notice(
+            "bus_has_member",
+            "{bus} has a member already. Correct that member's details, or remove it first.",
+            bus=bus,
+        )
+        advice = f"{_remedies(owner.removesuffix('-site'))}; {choices}"
+        problem = f"is not vacant: it belongs to {owner}"
+        return NoticeFinding(f"bus {bus}", problem, advice, notice=notice)
+    network = public_scenario(state.charters[-1].charter).network
+    if kind := next((item.kind for item in network.buses if item.name == bus), ""):
+        return Finding(f"bus {bus}", f"is a {kind} bus, not a customer's connection", choices)
+    advice = f"`veilgrid charter add-house` adds one; {choices}"
+    return Finding(f"bus {bus}", "does not exist in the network", advice)
+
+
+def _remedies(name: str) -> str:
+    return (
+        f"`veilgrid member correct DIR {name}` changes its power, name or metering point, "
+        "`member restore` helps it after the loss of its disk, and `member remove` ends it"
+    )

@@ -10,6 +10,7 @@ import msgspec
 
 from veilgrid.admin.members.edited_rules import list_members, propose_installed
 from veilgrid.admin.members.edits import edit_warning, edited_items, is_unchanged
+from veilgrid.admin.members.handover import admit_party
 from veilgrid.admin.members.host import Host
 from veilgrid.admin.members.invitations import load_issued, lock_issued
 from veilgrid.admin.members.membership import admit_invited
@@ -114,4 +115,8 @@ class JoiningDesk:
             problem = "has an invitation that is unknown or has been replaced"
             check_signature(issued.verify_key if issued else "", problem)
             application = request.application if request.kind == "join" else None
+            if issued and issued.is_for_party and application is not None:
+                return admit_party(
+                    self._host.folder, request.name, issued, application, time.time()
+                )
             return admit_invited(self._host, request.name, application, time.time())

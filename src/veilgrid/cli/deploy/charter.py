@@ -5,6 +5,7 @@ operator or of a party, needs the approval of three parties of four, and then re
 """
 
 import json
+import time
 from collections.abc import Callable, Sequence
 from datetime import datetime
 from pathlib import Path
@@ -27,13 +28,20 @@ from veilgrid.admin.members.descriptions import (
 )
 from veilgrid.admin.members.edited_rules import edited_change
 from veilgrid.admin.members.edits import edit_warning, edited_items
+from veilgrid.admin.members.handover import Handover, invite_party
 from veilgrid.admin.members.host import Host, Outcome, community_host
+from veilgrid.admin.members.invitations import VALID_DAYS, encode_invitation
 from veilgrid.admin.members.network import FLAT_LINE
+from veilgrid.admin.members.recovery import export_log, import_log
+from veilgrid.admin.terms import Terms, community_terms
+from veilgrid.cli.deploy._terms_text import terms_text
 from veilgrid.community.daily.sources import OPERATOR_SOURCE
 from veilgrid.community.log.folder import log_id
-from veilgrid.community.log.records import LOCAL_KEYS, Charter
+from veilgrid.community.log.records import LOCAL_KEYS, Charter, quorum
 from veilgrid.community.settings import INPUTS_FILE
 from veilgrid.errors import Finding, InputError
+from veilgrid.files import PRIVATE_FILE, write_file
+from veilgrid.node.process_lock import check_not_running
 
 _Decorator = Callable[[Callable[..., Any]], Any]
 FOLDER: _Decorator = click.argument(
@@ -43,6 +51,12 @@ SEED: _Decorator = click.option(
     "--seed", type=int, expose_value=False, help="Ignored: this command uses no randomness."
 )
 JSON: _Decorator = click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+VALIDITY: _Decorator = click.option(
+    "--valid-days",
+    default=VALID_DAYS,
+    type=click.FloatRange(0, 3650, min_open=True),
+    help="Days for which an invitation can be used. Default: 14.",
+)
 
 
 def _iso_day(_context: click.Context, _parameter: click.Parameter, day: datetime | None) -> str:
@@ -82,7 +96,7 @@ def show(folder: Path, as_json: bool) -> int:
     sources = state.charter_on(state.today).files.get(INPUTS_FILE, b"").decode(errors="replace")
     pending, upcoming = pending_changes(state), upcoming_changes(state, state.today)
     members = [
-        msgspec.structs.asdict(member.join)
+        msgspec.structs.asdict(member.details())
         | {"verify_key": member.entry().verify_key}
         | {"first_day": member.first_day, "end_day": member.end_day}
         for member in state.members.values()
@@ -102,6 +116,7 @@ def show(folder: Path, as_json: bool) -> int:
         summary |= {"processes": deployment.process, "members": members, "remarks": warnings}
         click.echo(msgspec.json.encode(summary | {"pending": pending, "upcoming": upcoming}))
         return 0
+    click.echo(terms_text(community_terms(state, state.today)))
     sections = {
         "community ID": [identifier],
         f"rules on {state.today}": [f"{key} = {json.dumps(value)}" for key, value in rules.items()],
@@ -204,6 +219,59 @@ def move(folder: Path, node: str, address: str, port: int | None, as_json: bool)
     return _report(host, outcome, as_json)
 
 
+@charter.command("hand-over")
+@FOLDER
+@click.argument("organisation")
+@VALIDITY
+@SEED
+@JSON
+def hand_over(folder: Path, organisation: str, valid_days: float, as_json: bool) -> int:
+    """Print the command with which ORGANISATION takes over one of the operator's parties.
+
+    DIR is the operator's folder. The organisation makes its own keys, and its party starts after
+    the notice period. Hand the parties over one at a time.
+
+    Example:
+      veilgrid charter hand-over dso town
+    """
+    handover = invite_party(folder, organisation, time.time() + 86_400 * valid_days)
+    token = encode_invitation(handover.invitation)
+    if as_json:
+        click.echo(json.dumps({"invitation": token, "party": handover.party}))
+        return 0
+    state = Host.open(folder).state()
+    for line in _handover_notes(folder, handover, community_terms(state, state.today), valid_days):
+        click.echo(line, err=True)
+    click.echo(f"veilgrid join {organisation} --invitation {token} --up")
+    return 0
+
+
+def _handover_notes(folder: Path, handover: Handover, terms: Terms, valid_days: float) -> list[str]:
+    name = handover.invitation.name
+    lines = [
+        f"Send {name} the line below privately; it works once, for {valid_days:g} days.",
+        f"Its party replaces {handover.party} {terms.notice_days} days after the approval. Until "
+        f"then, compare its key in `veilgrid charter show {folder}` with {name} by telephone.",
+    ]
+    if handover.kept_count + 1 < quorum(sum(terms.parties_by_organisation.values())):
+        lines.append("Another organisation has to approve it with `veilgrid charter approve`.")
+    if handover.kept_count >= terms.parties_to_read:
+        lines.append(
+            f"You keep {handover.kept_count} parties, so you can still read the members' data."
+        )
+    else:
+        lines.append(
+            "From then on, you cannot read new plans and readings alone. You could still read "
+            "those of earlier days, and you still see all statements."
+        )
+    if terms.join_approvals == 1:
+        lines.append(
+            "So that you cannot invent members, have a second organisation confirm each: "
+            f"`veilgrid charter set {folder} join_approvals=2`, once {name} has joined."
+        )
+    return lines
+
+
 @charter.command()
 @FOLDER
 @click.argument("node")
@@ -261,6 +329,43 @@ def withdraw(folder: Path, identifier: str, as_json: bool) -> int:
     """Take back your approval of the pending change ID. A change without approvals is dropped."""
     outcome = Host.open(folder).withdraw(identifier)
     click.echo(msgspec.json.encode(outcome) if as_json else progress_text(outcome))
+    return 0
+
+
+@charter.command("export-log")
+@FOLDER
+@click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
+@SEED
+@JSON
+def export_log_command(folder: Path, file: Path, as_json: bool) -> int:
+    """Write the copy of the community's log that DIR holds to a new FILE, for a restored host.
+
+    It holds the rules and the list of members, but no key and no reading.
+    """
+    write_file(file, export_log(Host.open(folder)), mode=PRIVATE_FILE, overwrite=False)
+    text = f"wrote {file}: send it to the restored host for `veilgrid charter import-log`"
+    click.echo(json.dumps({"path": str(file)}) if as_json else text)
+    return 0
+
+
+@charter.command("import-log")
+@FOLDER
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
+@SEED
+@JSON
+def import_log_command(folder: Path, file: Path, as_json: bool) -> int:
+    """Verify a FILE from `charter export-log`, and bring the restored folder DIR up to date.
+
+    A host that runs two parties or more needs this before its first start after a restore.
+    """
+    host = Host.open(folder)
+    for process in host.processes:
+        check_not_running(process)
+    is_newer = import_log(host, file.read_bytes(), str(file))
+    text = f"{file} holds nothing that {folder} lacks"
+    if is_newer:
+        text = f"{folder} now has the log up to {host.state().today}"
+    click.echo(json.dumps({"imported": is_newer}) if as_json else text)
     return 0
 
 

@@ -26,12 +26,21 @@ from click.core import ParameterSource
 
 from veilgrid.admin import scaffold
 from veilgrid.admin.enrolment import BUNDLE_SUFFIX, BUNDLES_FOLDER, read_request
-from veilgrid.admin.folder_files import FIXED_TARIFF, inputs_text
+from veilgrid.admin.folder_files import FIXED_TARIFF, check_new_folder, inputs_text
 from veilgrid.admin.keys import KeyFolder
+from veilgrid.admin.members.host import Host
 from veilgrid.admin.next_day import InputsOfProcess, NextDay, write_next_day
 from veilgrid.admin.service_files import write_services
+from veilgrid.admin.terms import community_terms
 from veilgrid.billing.sharing import SharingKey
 from veilgrid.billing.terms_input import parse_amount, parse_community_price
+from veilgrid.cli.deploy._init_questions import (
+    Street,
+    ask_decisions,
+    assumed_decisions,
+    is_attended,
+)
+from veilgrid.cli.deploy._terms_text import terms_text
 from veilgrid.cli.deploy.charter import pack_bundles
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.community.deployment_file import (
@@ -66,19 +75,15 @@ if TYPE_CHECKING:
     from veilgrid.coordination.neighbour.stopping import Coordination
 
 _RECOMMENDED_PARTIES = 4
-_COMMUNITY_OPTIONS = ("prices", "community_price", "join_approvals", "notice_days")
+_COMMUNITY_OPTIONS = (
+    *("prices", "community_price", "join_approvals", "notice_days"),
+    *("alone", "contact"),
+)
 _PRICE_OPTIONS = ("surcharge", "price_factor", "price_unit")
 _MASKED_WARNING = (
     "warning: the default scheme, masked, does not keep schedules private ("
     "`veilgrid help privacy`). "
     "Use --scheme sealed --parties 4 for that, or --scheme masked to confirm."
-)
-_GRID_ENERGY_WARNING = Finding(
-    "--shared-only",
-    "is not given, so the bills also charge for energy from the grid, and a member with its own "
-    "supplier pays for that twice",
-    "found the community with --shared-only, or confirm with --bill-grid-energy that the community "
-    "buys all its members' energy",
 )
 
 
@@ -90,12 +95,22 @@ _GRID_ENERGY_WARNING = Finding(
     help="Scenario folder or bundled day. Default: the bundled day.",
 )
 @click.option("--name", help="Name of the deployment. Default: the folder's name.")
+@click.option(
+    "--alone",
+    is_flag=True,
+    help="Found a community whose four parties all run here, until `charter hand-over` gives them "
+    "to other organisations. Until then, you could read the members' data.",
+)
+@click.option(
+    "--contact", default="", help="E-mail address or telephone number that the members see."
+)
 @click.option("--sites", default=3, help="Number of processes that run the sites. Default: 3.")
 @click.option(
     "--scheme",
     type=click.Choice(SCHEMES),
     help="Scheme that protects the sites' data: sealed (MPC) or masked (transformed subproblems). "
-    "Default: masked, or sealed with --request, --prices, --community-price or --validators 0.",
+    "Default: masked, or sealed with --alone, --request, --prices, --community-price or "
+    "--validators 0.",
 )
 @click.option(
     "--coordination",
@@ -200,8 +215,9 @@ _GRID_ENERGY_WARNING = Finding(
     "--community-price",
     default="",
     metavar="PRICE",
-    help="Price of shared energy: dynamic (recommended), mean, or a fixed price such as "
-    '"0.12 EUR/kWh". It turns on live control and billing.',
+    help="Price of shared energy: clearing (recommended if members have batteries or cars under "
+    'live control), dynamic, mean, or a fixed price such as "0.12 EUR/kWh". It turns on live '
+    "control and billing.",
 )
 @click.option(
     "--network-fee",
@@ -285,7 +301,8 @@ _GRID_ENERGY_WARNING = Finding(
     multiple=True,
     metavar="BUS",
     help="Bus of a member without a computer, which is billed from the grid operator's meter "
-    "files; may be repeated. Default: none with --request, and otherwise all customers.",
+    "files; may be repeated. Default: none with --request or --alone, and otherwise all "
+    "customers.",
 )
 @click.option(
     "--next-day", is_flag=True, help="Load the day of --scenario into the existing deployment DIR."
@@ -293,12 +310,62 @@ _GRID_ENERGY_WARNING = Finding(
 @click.option("--seed", type=int, help="Ignored: keys always come from system randomness.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 @click.pass_context
-def init(
+def init(context: click.Context, /, **options: Any) -> int:
+    """Create the folder DIR of a new deployment: participants, keys, certificates and policy.
+
+    With --alone or --community-price, it founds a community. On a terminal, it then asks for each
+    decision that is not given, and tries the source of prices.
+
+    Examples:
+      veilgrid init dso --scenario my-street --alone
+
+      veilgrid init my-grid
+
+      veilgrid init my-grid --sites 4 --validators 4 --workers 2 --scenario six-bus
+
+      veilgrid init my-grid --scheme masked --coordination neighbour --scenario six-bus
+
+      veilgrid init my-grid --scheme sealed --parties 4
+
+      veilgrid init my-grid --scheme sealed --request coop.request --closes 12:00
+
+      veilgrid init my-grid --next-day --scenario tomorrow
+    """
+    folder = options["folder"]
+    if options["next_day"]:
+        return _next_day(
+            context, folder, options["scenario"], options["prices"], options["as_json"]
+        )
+    if options["alone"] and options["requests"]:
+        problem = "cannot be combined with --request"
+        raise InputError([Finding("--alone", problem, "leave one of them out")])
+    requests = map(read_request, options["requests"])
+    requested = [process.entry for request in requests for process in request.processes]
+    loaded = open_scenario(options["scenario"])
+    is_founding = options["alone"] or options["community_price"]
+    if is_founding and is_attended() and not options["as_json"]:
+        check_new_folder(folder)
+        answers = ask_decisions(context, _given_options(context), _street(loaded, requested))
+        context.params |= answers
+        for name in answers:
+            context.set_parameter_source(name, ParameterSource.PROMPT)
+    unused = ("next_day", "seed")
+    return _create(
+        context, loaded, requested, **{k: v for k, v in context.params.items() if k not in unused}
+    )
+
+
+def _create(
     context: click.Context,
+    loaded: Scenario,
+    requested: list[ProcessEntry],
     /,
+    *,
     folder: Path,
     scenario: str,
     name: str | None,
+    alone: bool,
+    contact: str,
     sites: int,
     scheme: str | None,
     coordination: str,
@@ -323,49 +390,29 @@ def init(
     join_approvals: int | None,
     notice_days: int | None,
     community_price: str,
-    next_day: bool,
-    seed: int | None,  # noqa: ARG001 - every command accepts --seed
     as_json: bool,
     **rules: Any,
 ) -> int:
-    """Create the folder DIR of a new deployment: participants, keys, certificates and policy.
-
-    Examples:
-      veilgrid init my-grid
-
-      veilgrid init my-grid --sites 4 --validators 4 --workers 2 --scenario six-bus
-
-      veilgrid init my-grid --scheme masked --coordination neighbour --scenario six-bus
-
-      veilgrid init my-grid --scheme sealed --parties 4
-
-      veilgrid init my-grid --scheme sealed --request coop.request --closes 12:00
-
-      veilgrid init my-grid --next-day --scenario tomorrow
-    """
-    if next_day:
-        return _next_day(context, folder, scenario, prices, as_json)
-    needs_sealed = bool(validators == 0 or requests or prices or community_price)
+    """Write the folder of a new deployment, and report it; ``rules`` are those of billing."""
+    given = _given_options(context)
+    needs_sealed = bool(validators == 0 or requests or prices or community_price or alone)
     scheme = scheme or _default_scheme(needs_sealed=needs_sealed)
-    requested = [process.entry for path in requests for process in read_request(path).processes]
     if seal and software_root is None and production:
         problem = "a root beside the keys that it seals protects nothing"
         advice = "name a file elsewhere with --software-root"
         raise InputError([Finding("--seal", problem, advice)])
-    loaded = open_scenario(scenario)
     is_daily = bool(closes) and uses_mpc(scheme)
-    loaded = _in_zone(loaded, zone, "zone" in _given_options(context)) if is_daily else loaded
+    loaded = _in_zone(loaded, zone, "zone" in given) if is_daily else loaded
     warnings = print_warnings(loaded.remarks)
     buses = tuple(str(site.name) for site in loaded.day().sites)
     vacant_count = len(set(buses) - {bus for entry in requested for bus in entry.buses})
-    if requested and context.get_parameter_source("sites") != ParameterSource.COMMANDLINE:
+    has_other_hosts = bool(requested) or alone  # Whoever starts alone invites them later.
+    if has_other_hosts and "sites" not in given:
         sites = min(1, vacant_count)
     if ledger == "cometbft" and validators is None:
         validators = 4
-    if (
-        parties is None
-        and sum(entry.role == "party" for entry in requested) == _RECOMMENDED_PARTIES - 1
-    ):
+    other_parties = sum(entry.role == "party" for entry in requested)
+    if parties is None and (alone or other_parties == _RECOMMENDED_PARTIES - 1):
         parties = _RECOMMENDED_PARTIES
     counts = _counts(not uses_mpc(scheme), sites, parties, validators, workers)
     counts |= _counts_between_neighbours(context, scheme, len(buses))
@@ -377,11 +424,12 @@ def init(
     _reject_unused_options(context, has_daily_inputs=has_daily_inputs)
     services = _services(context, loaded, community_price, rules, requested)
     warnings += print_warnings(_price_warnings(loaded, services))
-    warnings += print_warnings(_unstated_choices(context))
+    if community_price:
+        warnings += print_warnings(assumed_decisions(context, given, other_parties))
     surcharge_per_kwh = parse_amount(surcharge, "--surcharge", loaded.currency, per_kwh=True)
     sources = inputs_text(prices, price_factor, surcharge_per_kwh, price_unit)
-    optional = {"replans": replans or None, "join_approvals": join_approvals}
-    optional |= {"notice_days": notice_days}
+    optional: dict[str, object] = {"replans": replans or None, "join_approvals": join_approvals}
+    optional |= {"notice_days": notice_days, "contact": contact or None}
     spec = scaffold.DeploymentSpec(
         name=name or folder.absolute().name,
         scenario=_scenario_reference(scenario, folder),
@@ -391,7 +439,7 @@ def init(
         host=host,
         base_port=base_port,
         valid_days=valid_days,
-        is_software_accepted=not production and not requests,
+        is_software_accepted=not production and not has_other_hosts,
         software_root=software_root,
         is_sealed=seal,  # Secret keys are encrypted at rest.
         encoded_parameters=_public_parameters(loaded, has_daily_inputs)
@@ -410,32 +458,68 @@ def init(
         ledger=ledger,
     )
     processes = scaffold.create(folder, spec)
-    party_count = sum(entry.role == "party" for entry in processes)
-    if requests and counts["party"] > (party_count - 1) // 2:
+    _warn_too_few_hosts(spec, requested)
+    if as_json:
+        click.echo(json.dumps(_summary(folder, spec, processes) | {"remarks": warnings}))
+        return 0
+    _show(folder, spec, processes)
+    if community_price and prices not in ("", FIXED_TARIFF) and "surcharge" not in given:
         click.echo(
-            f"warning: this host runs {counts['party']} of {party_count} parties, enough to "
+            "plans and bills add nothing to the prices of --prices; wholesale prices need "
+            "--surcharge, net of VAT"
+        )
+    if uses_mpc(scheme):
+        _warn_small_groups(loaded)
+    if community_price:
+        _show_community(folder)
+    return 0
+
+
+def _street(loaded: Scenario, requested: list[ProcessEntry]) -> Street:
+    customers = _customers(loaded)
+    taken = {bus for entry in requested for bus in entry.buses}
+    return Street(
+        scenario=loaded,
+        vacant=tuple(bus for bus in customers if bus not in taken),
+        other_organisations=sum(entry.role == "party" for entry in requested),
+        power_max_kw=_largest_power_kw(loaded, customers),
+    )
+
+
+def _customers(scenario: Scenario) -> list[str]:
+    return [str(bus.name) for bus in scenario.network.buses if bus.kind == "customer"]
+
+
+def _warn_too_few_hosts(spec: scaffold.DeploymentSpec, requested: list[ProcessEntry]) -> None:
+    own_count = spec.counts["party"]
+    party_count = own_count + sum(entry.role == "party" for entry in requested)
+    if requested and own_count > (party_count - 1) // 2:
+        click.echo(
+            f"warning: this host runs {own_count} of {party_count} parties, enough to "
             "reconstruct every bid. Ask more organisations to join with --role party.",
             err=True,
         )
     member_count = sum(entry.role == "site" for entry in requested)
-    if has_daily_inputs and 0 < member_count < GROUP_SIZE_MIN:
+    if spec.inputs_text and 0 < member_count < GROUP_SIZE_MIN:
         click.echo(
             f"warning: a joint plan needs {GROUP_SIZE_MIN} members with their own keys, and there "
             f"are only {member_count}. Until more have joined, each site plans alone.",
             err=True,
         )
-    if as_json:
-        click.echo(json.dumps(_summary(folder, spec, processes) | {"remarks": warnings}))
-    else:
-        _show(folder, spec, processes)
-        if community_price and prices not in ("", FIXED_TARIFF) and not surcharge:
-            click.echo(
-                "plans and bills add nothing to the prices of --prices; wholesale prices need "
-                "--surcharge, net of VAT"
-            )
-        if uses_mpc(scheme):
-            _warn_small_groups(loaded)
-    return 0
+
+
+def _show_community(folder: Path) -> None:
+    """Print the next steps of a new community, and end with its terms."""
+    host = Host.open(folder)
+    ports = [process.me.port for process in host.processes if process.me.port]
+    ports.append(host.main.deployment.daily_inputs_port)
+    click.echo(
+        f"open the TCP ports {', '.join(map(str, sorted(ports)))} at {host.main.me.host}, and "
+        f"start with `veilgrid up {folder}`"
+    )
+    click.echo(f"until then, you can remove {folder} and found the community on other terms\n")
+    state = host.state()
+    click.echo(terms_text(community_terms(state, state.today)))
 
 
 def _next_day(
@@ -548,12 +632,12 @@ def _in_zone(scenario: Scenario, zone: str, is_chosen: bool) -> Scenario:
 
 
 def _given_options(context: click.Context) -> dict[str, str]:
-    """Return the options on the command line, by the name of their parameter."""
+    """Return the options that were given or answered, by the name of their parameter."""
+    sources = (ParameterSource.COMMANDLINE, ParameterSource.PROMPT)
     return {
         parameter.name: _spelling(parameter, context.params[parameter.name])
         for parameter in context.command.params
-        if parameter.name
-        and context.get_parameter_source(parameter.name) == ParameterSource.COMMANDLINE
+        if parameter.name and context.get_parameter_source(parameter.name) in sources
     }
 
 
@@ -595,7 +679,7 @@ def _services(
         _reject_options(context, rules, "--community-price")
         return {}
     taken = {bus for entry in requested for bus in entry.buses}
-    customers = [str(bus.name) for bus in scenario.network.buses if bus.kind == "customer"]
+    customers = _customers(scenario)
     vacant = [bus for bus in customers if bus not in taken]
     if unknown := [bus for bus in rules["hosted"] if bus not in vacant]:
         advice = f"choose from {', '.join(vacant)}" if vacant else ""
@@ -613,6 +697,7 @@ def _services(
     shift_price = parse_amount(
         rules["flexibility"], "--flexibility", scenario.currency, per_kwh=True
     )
+    hosts_all = not (requested or context.params["alone"] or "hosted" in _given_options(context))
     flexibility = {"flexibility.sources": [operator], "flexibility.price_per_kwh": shift_price}
     return {
         "service_offset": SERVICE_OFFSET,
@@ -622,7 +707,7 @@ def _services(
         "separate_directions": True,
         "member_power_max_kw": rules["member_power_max_kw"]
         or _largest_power_kw(scenario, customers),
-        "hosted_members": list(dict.fromkeys(rules["hosted"])) or ([] if requested else customers),
+        "hosted_members": customers if hosts_all else list(dict.fromkeys(rules["hosted"])),
         **{key: rules[key] for key in texts_and_flags if rules[key]},
         **{key: rules[key] for key in numbers if rules[key] is not None},
         **({"share_grid_energy": False} if rules["no_grid_energy_sharing"] else {}),
@@ -639,12 +724,6 @@ def _largest_power_kw(scenario: Scenario, customers: Collection[str]) -> float:
     models = (build_site_model(s, scenario.devices, base_mva) for s in sites if s.name in customers)
     powers_kw = [connection_kw(model, 1e3 * base_mva) for model in models]
     return math.ceil(min(max(powers_kw, default=CONNECTION_KW_MIN), POWER_LIMIT_KW))
-
-
-def _unstated_choices(context: click.Context) -> list[Finding]:
-    """Return a warning if it was not stated who bills energy from the grid."""
-    is_stated = "shared_only" in _given_options(context)
-    return [_GRID_ENERGY_WARNING] if context.params["community_price"] and not is_stated else []
 
 
 def _price_warnings(scenario: Scenario, services: dict[str, Any]) -> list[Finding]:
@@ -757,7 +836,7 @@ def _show(folder: Path, spec: scaffold.DeploymentSpec, processes: list[ProcessEn
             click.echo("false offers within that bound are found only with --compare-offers")
     elif spec.inputs_text:
         click.echo("live control and billing are off; --community-price turns them on")
-    if spec.inputs_text and spec.requests and spec.counts["site"]:
+    if spec.inputs_text and not spec.is_software_accepted and spec.counts["site"]:
         click.echo(
             f"plans include the scenario's loads and devices at buses without a member; "
             f"remove those that are not real from {folder / SITES_FOLDER / 'site-1'}"

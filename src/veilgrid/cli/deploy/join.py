@@ -10,11 +10,11 @@ under secure multi-party computation (MPC).
 import contextlib
 import json
 import re
-import sys
 from pathlib import Path
 
 import click
 import msgspec
+from click.core import ParameterSource
 
 from veilgrid.admin.enrolment import bundled_change, install_bundle, make_request, party_keys
 from veilgrid.admin.members.admission import Admission, decode_admission
@@ -27,10 +27,19 @@ from veilgrid.admin.members.descriptions import (
     trust_notice,
 )
 from veilgrid.admin.members.edited_rules import approve_bundled
-from veilgrid.admin.members.host import Host
-from veilgrid.admin.members.invitations import decode_invitation
-from veilgrid.admin.members.join import Joined, join_with_admission, join_with_invitation
+from veilgrid.admin.members.host import Host, community_host
+from veilgrid.admin.members.invitations import MemberInvitation, decode_invitation
+from veilgrid.admin.members.join import (
+    Joined,
+    join_with_admission,
+    join_with_invitation,
+    preview_invitation,
+    take_over_party,
+)
 from veilgrid.admin.service_files import write_services
+from veilgrid.admin.terms import community_terms
+from veilgrid.cli.deploy._init_questions import ask_until_valid, explain, is_attended, parse_host
+from veilgrid.cli.deploy._terms_text import terms_text
 from veilgrid.cli.deploy.charter import change_text, progress_text
 from veilgrid.community.log.folder import log_id
 from veilgrid.community.settings import (
@@ -59,7 +68,9 @@ _BILLING_KEYS = (
 @click.argument("folder", metavar="DIR", type=click.Path(path_type=Path))
 @click.argument("bundle", required=False, type=click.Path(path_type=Path))
 @click.option(
-    "--invitation", metavar="TEXT", help="Invitation from the operator's `veilgrid member invite`."
+    "--invitation",
+    metavar="TEXT",
+    help="Invitation from the operator's `veilgrid member invite` or `veilgrid charter hand-over`.",
 )
 @click.option(
     "--role",
@@ -122,9 +133,9 @@ def join(
 ) -> int:
     """Join a deployment with keys that are generated in DIR and never leave it.
 
-    With an invitation, this one command joins a running community. Founding members instead write a
-    request with --role or --bus, send it to the operator, and install the BUNDLE that comes back.
-    Neither way ever changes your own data.
+    With an invitation, this one command joins a running community, as a member or as the new
+    holder of a party. Founders instead write a request with --role or --bus, send it to the
+    operator, and install the BUNDLE that comes back. Neither way ever changes your own data.
 
     Examples:
       veilgrid join home-2 --invitation TEXT --up
@@ -142,7 +153,7 @@ def join(
         if bundle or roles or buses or name:
             advice = "leave out BUNDLE, --role, --bus and --name"
             raise InputError([Finding("--invitation", "sets the name and the buses", advice)])
-        joined = join_with_invitation(folder, decode_invitation(invitation))
+        joined = _join_invited(folder, decode_invitation(invitation), host, base_port)
     elif bundle is not None:
         if roles or buses:
             raise InputError([Finding("--role, --bus", "are for the request", "leave them out")])
@@ -182,6 +193,28 @@ def join(
     return run_host(folder, (), lambda text: click.echo(text, err=True))
 
 
+def _join_invited(folder: Path, invitation: MemberInvitation, host: str, port: int) -> Joined:
+    if not invitation.is_for_party:
+        return join_with_invitation(folder, invitation)
+    source = click.get_current_context().get_parameter_source("host")
+    if source != ParameterSource.COMMANDLINE and not (folder / DEPLOYMENT_FILE).exists():
+        host = _ask_party_address(invitation, port)
+    return take_over_party(folder, invitation, host, port)
+
+
+def _ask_party_address(invitation: MemberInvitation, port: int) -> str:
+    """Say what running a party takes, and ask where the others reach it."""
+    if not is_attended():
+        advice = f"give the public name or address of this computer, and open its TCP port {port}"
+        raise InputError([Finding("--host", "is needed for a party", advice)])
+    explain(
+        f"You take over a computing party of {preview_invitation(invitation).community}. This "
+        f"computer has to be always on, and all members have to reach its TCP port {port}. Behind "
+        "a router, forward that port and give the router's public name."
+    )
+    return str(ask_until_valid("Public name or address (--host)", parse_host))
+
+
 def _read_admission(bundle: Path) -> Admission | None:
     """Return the bundle of a host that joins later than the founders, or else None."""
     try:
@@ -214,11 +247,7 @@ def _install(folder: Path, bundle: Path, *, accepts_weaker_privacy: bool) -> lis
 def _confirm(lines: list[str]) -> bool:
     """Let a person read a change first, since the last approval cannot be taken back."""
     question = "\n  ".join(["this bundle changes the community's rules:", *lines])
-    return not _is_attended() or click.confirm(f"{question}\nApprove that?", err=True)
-
-
-def _is_attended() -> bool:
-    return all(stream and stream.isatty() for stream in (sys.stdin, sys.stderr))
+    return not is_attended() or click.confirm(f"{question}\nApprove that?", err=True)
 
 
 def _check_broker(
@@ -261,10 +290,11 @@ def _show_community(host: Host, *, is_founder: bool) -> None:
     if "site" in roles and (notice := trust_notice(state, state.today)):
         lines.append(notice)
     if not is_founder:
+        click.echo(terms_text(community_terms(state, state.next_open_day)), err=True)
         lines.append(
             f"The community's ID is {community_id(log_id(host.main))}. A made-up community can "
             "list the real keys, so also compare this ID with what `veilgrid key show DIR` prints "
-            "for a party that the operator does not run."
+            "for a party that the operator does not run, if there is one."
         )
     elif "party" in roles and not state.founded_day and state.members:
         lines.append("Starting your party confirms these members, so check that each is real:")
@@ -306,11 +336,27 @@ def _report(folder: Path, joined: Joined, *, as_json: bool) -> None:
     else:
         names = ", ".join(entry.node for entry in entries)
         click.echo(f"{folder} runs {names}; `veilgrid up {folder}` starts them")
+        for entry in entries:
+            if entry.role == "party" and (start := _first_day(folder, entry)):
+                click.echo(f"{entry.node} takes over on {start}; keep it running from now on")
         if outcome and outcome.status != "approved":
             click.echo("\n  ".join(["check what has been proposed for you:", *description]))
             click.echo(f"your membership is not confirmed yet: {progress_text(outcome)}")
         if outcome and outcome.approvals_missing:
             click.echo("give that command yourself to a party that the operator does not run")
+
+
+def _first_day(folder: Path, party: ProcessEntry) -> str:
+    """Return the day on which an approved party starts, if that is still to come."""
+    if (host := community_host(folder)) is None:
+        return ""
+    state = host.state()
+    days = (
+        item.start_day
+        for item in state.upcoming_charters(state.today)
+        if party.node in item.charter.organisations
+    )
+    return "" if party.node in state.parties() else next(days, "")
 
 
 def _connect_devices(

@@ -1,4 +1,4 @@
-"""``veilgrid member``: invite, add and remove members of a running deployment, or leave it.
+"""``veilgrid member``: invite, add, correct and remove the members of a deployment, or leave it.
 
 A *deployment* is the set of processes that run an energy community, and its log holds the
 list of members. A member runs a *site process* for the loads and devices at its buses. It joins
@@ -16,28 +16,25 @@ import msgspec
 
 from veilgrid.admin.members.edited_rules import list_members
 from veilgrid.admin.members.host import Host, Outcome
-from veilgrid.admin.members.invitations import VALID_DAYS, MemberInvitation, encode_invitation
+from veilgrid.admin.members.invitations import MemberInvitation, encode_invitation
 from veilgrid.admin.members.join import leave_community
 from veilgrid.admin.members.membership import (
     add_member,
+    correct_member,
     invite_members,
     invite_to_restore,
+    power_errors,
     remove_member,
     unused_name,
     used_names,
 )
-from veilgrid.cli.deploy.charter import FOLDER, JSON, SEED, progress_text
+from veilgrid.cli.deploy.charter import FOLDER, JSON, SEED, VALIDITY, progress_text
+from veilgrid.cli.warnings import print_warnings
 from veilgrid.community.deployment_file import POWER_LIMIT_KW
 from veilgrid.community.settings import Settings, local_node_files, read_settings
 from veilgrid.errors import Finding, InputError
 from veilgrid.home.add_device import add_device
 
-_VALID_DAYS = click.option(
-    "--valid-days",
-    default=VALID_DAYS,
-    type=click.FloatRange(0, 3650, min_open=True),
-    help="Days for which an invitation can be used. Default: 14.",
-)
 _METERING_POINT = click.option(
     "--metering-point", default="", metavar="ID", help="Meter of the member, for its approvers."
 )
@@ -63,7 +60,7 @@ def member() -> None:
 @click.option("--name", help="Invite one member with this name for all the buses.")
 @_METERING_POINT
 @_POWER
-@_VALID_DAYS
+@VALIDITY
 @SEED
 @JSON
 def invite(
@@ -86,6 +83,8 @@ def invite(
     buses_by_name = {name: buses} if name else {unused_name(folder, bus): (bus,) for bus in buses}
     expires_s = time.time() + 86_400 * valid_days
     invitations = invite_members(folder, buses_by_name, expires_s, metering_point, power_kw)
+    if power_kw:
+        print_warnings(power_errors(Host.open(folder).state(), power_kw))
     if name and name in used_names(folder):
         click.echo(
             f"warning: {name} was a member before, and its account continues; "
@@ -98,7 +97,7 @@ def invite(
 @member.command()
 @FOLDER
 @click.argument("name")
-@_VALID_DAYS
+@VALIDITY
 @SEED
 @JSON
 def restore(folder: Path, name: str, valid_days: float, as_json: bool) -> int:
@@ -128,6 +127,45 @@ def add(folder: Path, request: Path, metering_point: str, power_kw: float, as_js
     else:
         _report(f"{entry.node} runs {', '.join(entry.buses)}", outcome)
         click.echo(f"wrote {bundle}: send it back; `veilgrid join DIR FILE --up` installs it")
+    return 0
+
+
+@member.command()
+@FOLDER
+@click.argument("node", metavar="MEMBER")
+@click.option("--name", help="Name that pages show. Invoices take it from the table of addresses.")
+@click.option("--metering-point", metavar="ID", help="Meter of the member; empty for none.")
+@click.option(
+    "--power",
+    "power_kw",
+    type=click.FloatRange(0, POWER_LIMIT_KW),
+    metavar="KW",
+    help="Power of the member's connection; 0 for the community's largest.",
+)
+@SEED
+@JSON
+def correct(
+    folder: Path,
+    node: str,
+    name: str | None,
+    metering_point: str | None,
+    power_kw: float | None,
+    as_json: bool,
+) -> int:
+    """Change the power, the name or the metering point of MEMBER, which keeps its membership.
+
+    DIR is the operator's folder or a party's. It needs the same approvals as a new member.
+
+    Example:
+      veilgrid member correct dso home-2 --power 22
+    """
+    node, outcome = correct_member(
+        folder, node, new_name=name, metering_point=metering_point, power_kw=power_kw
+    )
+    if as_json:
+        click.echo(json.dumps({"corrected": node} | msgspec.structs.asdict(outcome)))
+    else:
+        _report(f"the details of {node} count for its next bill, and for plans", outcome)
     return 0
 
 

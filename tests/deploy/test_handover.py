@@ -1,0 +1,137 @@
+"""The guards of a handover. tests/e2e/test_first_month.py hands three parties over."""
+
+import json
+import shutil
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from tests.support.changing_community import ChangingCommunity
+from tests.support.community import veilgrid
+from tests.support.free_ports import free_ports
+from veilgrid.admin.members import handover
+from veilgrid.admin.members.handover import delete_party, retired_parties
+from veilgrid.admin.members.host import Host
+from veilgrid.admin.members.invitations import decode_invitation
+from veilgrid.admin.members.join import join_with_invitation
+from veilgrid.admin.terms import community_terms
+from veilgrid.community.settings import DAILY_INPUTS_PORT_OFFSET
+from veilgrid.errors import InputError, SetupError
+
+
+@pytest.fixture(scope="module")
+def founded(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    home = tmp_path_factory.mktemp("alone")
+    veilgrid("new", "street", home / "street", "--empty")
+    veilgrid(
+        *("init", home / "dso", "--scenario", home / "street", "--alone", "--closes", "13:30"),
+        *("--prices", "fixed", "--community-price", "dynamic", "--notice-days", 2),
+        *("--base-port", free_ports(1) - DAILY_INPUTS_PORT_OFFSET),
+    )
+    ChangingCommunity(home).world.run(5)
+    return home
+
+
+@pytest.fixture
+def club(founded: Path, tmp_path: Path) -> Iterator[ChangingCommunity]:
+    with ChangingCommunity.copy(founded, tmp_path / "copy") as club:
+        yield club
+
+
+def invite(club: ChangingCommunity, name: str) -> str:
+    return club.call("charter", "hand-over", "dso", name)["invitation"]
+
+
+def take_over(club: ChangingCommunity, folder: str, token: str, port: int) -> dict:
+    address = ("--host", "127.0.0.1", "--base-port", port)
+    output = veilgrid("join", club.home / folder, "--invitation", token, *address, "--json")
+    return json.loads(output.splitlines()[-1])
+
+
+def retired(club: ChangingCommunity) -> list[str]:
+    return [settings.node for settings in retired_parties(Host.open(club.dso))]
+
+
+def test_an_invitation_gives_one_party_to_whoever_makes_the_keys(club: ChangingCommunity) -> None:
+    with pytest.raises(InputError, match="choose another name"):
+        invite(club, "dso")
+    token = invite(club, "town")
+    with pytest.raises(InputError, match="not for a household"):
+        join_with_invitation(club.home / "town", decode_invitation(token))
+    with pytest.raises(InputError, match="--host: is needed"):
+        club.join("town", token)
+    with pytest.raises(InputError, match="is taken already"):
+        take_over(club, "town", token, Host.open(club.dso).main.me.port)
+    assert take_over(club, "town", token, 4001)["status"] == "approved"
+    assert "town-party takes over on 2026-10-07" in veilgrid(
+        "join", club.home / "town", "--invitation", token
+    )
+    with pytest.raises(InputError, match="has been used"):
+        take_over(club, "thief", token, 4002)
+    newcomer = Host.open(club.home / "town").main.me
+    assert club.state("dso").charters[-1].charter.parties[-1] == newcomer
+    assert not list(club.dso.glob("keys/town*"))
+
+
+def test_handovers_go_one_at_a_time_and_the_old_party_stays_while_it_is_needed(
+    club: ChangingCommunity, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    early, port = invite(club, "bank"), free_ports(1)
+    take_over(club, "town", invite(club, "town"), port)
+    with pytest.raises(InputError, match="starts on 2026-10-07"):
+        take_over(club, "bank", early, 4002)
+    club.world.skip_days(2)
+    assert retired(club) == []
+    with pytest.raises(InputError, match="town-party: has not voted"):
+        invite(club, "bank")
+    club.start("town")
+    club.world.run(60)
+    with pytest.raises(InputError, match="town-party: cannot be reached"):
+        invite(club, "bank")
+
+    club.world.skip_days(1)
+    job = SimpleNamespace(parties=("party-1", "party-2", "party-3", "party-4"))
+    slot = SimpleNamespace(job=job, slot=SimpleNamespace(label="2026-09-01"))
+    with socket.create_server(("127.0.0.1", port)):
+        with monkeypatch.context() as patch:
+            patch.setattr(handover, "_unfinished_slots", lambda _: [slot])
+            assert retired(club) == []
+            with pytest.raises(InputError, match="bill from 2026-09-01: is unfinished"):
+                invite(club, "bank")
+        assert take_over(club, "bank", early, 4002)["status"] == "approved"
+    terms = community_terms(club.state("dso"), "2026-10-10")
+    assert (terms.parties_by_organisation, terms.sole_reader) == (
+        {"dso": 2, "bank": 1, "town": 1},
+        "dso",
+    )
+    (old,) = retired_parties(Host.open(club.dso))
+    club.world.world.crash(old.node)
+    delete_party(old)
+    assert (old.node, list(club.dso.glob("*/party-4*"))) == ("party-4", [])
+    assert club.call("key", "show", "dso")["sound"]
+    assert club.call("key", "rotate", "dso")["rotated"]
+    assert club.call("charter", "show", "dso")["pending"] == []
+
+
+def test_only_a_continuation_of_the_own_log_is_imported(
+    club: ChangingCommunity, founded: Path, tmp_path: Path
+) -> None:
+    backup = shutil.copytree(club.dso, tmp_path / "backup")
+    veilgrid("charter", "export-log", club.dso, old := tmp_path / "old.log")
+    club.call("charter", "set", "dso", "network_fee=1 ct/kWh")
+    veilgrid("charter", "export-log", club.dso, new := tmp_path / "new.log")
+    assert not club.call("charter", "import-log", "dso", old)["imported"]
+    assert "now has the log" in veilgrid("charter", "import-log", backup, new)
+    assert Host.open(backup).state() == club.state("dso")
+    (tmp_path / "cut.log").write_bytes(new.read_bytes()[:-9])
+    with pytest.raises(SetupError, match="malformed"):
+        veilgrid("charter", "import-log", backup, tmp_path / "cut.log")
+
+    started_too_early = ChangingCommunity(shutil.copytree(founded, tmp_path / "early"))
+    started_too_early.call("charter", "set", "dso", "network_fee=2 ct/kWh")
+    started_too_early.world.run(5)
+    with pytest.raises(InputError, match="contradicts the log"):
+        started_too_early.call("charter", "import-log", "dso", new)
