@@ -25,11 +25,19 @@ _CONTEXT.set_forkserver_preload([__name__, "pytest", "tests.support.preloaded"])
 class ForkedCommand:
     """A running command whose standard output and standard error are appended to ``log``."""
 
-    def __init__(self, log: Path, *arguments: object, **variables: str) -> None:
+    def __init__(
+        self,
+        log: Path,
+        *arguments: object,
+        run: Callable[[list[str]], None] = main,
+        **variables: str,
+    ) -> None:
         self._log = log
         log.touch()
         words = [str(argument) for argument in arguments]
-        self._process = _CONTEXT.Process(target=_run, args=(log, words, os.environ | variables))
+        self._process = _CONTEXT.Process(
+            target=_run, args=(log, run, words, os.environ | variables)
+        )
         self._process.start()
 
     def __enter__(self) -> "ForkedCommand":
@@ -79,7 +87,12 @@ class ForkedCommand:
         self.wait()
 
 
-def _run(log: Path, arguments: list[str], environment: Mapping[str, str]) -> None:
+def _run(
+    log: Path,
+    run: Callable[[list[str]], None],
+    arguments: list[str],
+    environment: Mapping[str, str],
+) -> None:
     os.environ.clear()
     os.environ.update(environment)
     tempfile.tempdir = None
@@ -87,4 +100,4 @@ def _run(log: Path, arguments: list[str], environment: Mapping[str, str]) -> Non
         os.dup2(file.fileno(), 1)
         os.dup2(file.fileno(), 2)
     record_writes_if_asked()
-    main(arguments)
+    run(arguments)

@@ -86,26 +86,32 @@ class ShiftedClock:
             yield
 
 
+def skip_long_waits() -> None:
+    """Adapt this process to a clock that jumps."""
+    from veilgrid.admin import maintenance
+    from veilgrid.community.sums.schedule import Schedule
+    from veilgrid.home.devices import agent, live_site, mqtt_link
+    from veilgrid.node import main as node
+
+    # Two long waits on the monotonic clock: for maintenance, and for a party that is gone.
+    maintenance._WAKE_S, options = 5.0, node.ServeOptions
+    node.ServeOptions = lambda **values: options(**values | {"grace_s": 1.0})
+    agent.datetime = mqtt_link.datetime = _ShiftedDatetime
+    # The clock skips most minutes, so the signal and the controller's step come once an hour.
+    live_site._STEP_S, set_up = 5400.0, Schedule.__init__
+
+    def set_up_hourly(schedule: Schedule, *arguments: Any) -> None:
+        set_up(schedule, *arguments)
+        schedule.period_s = 3600.0
+
+    Schedule.__init__ = set_up_hourly
+
+
 def main() -> None:
     with ShiftedClock(Path(os.environ["CLOCK_SHIFT_FILE"])).installed():
-        from veilgrid.admin import maintenance
         from veilgrid.cli import main as run
-        from veilgrid.community.sums.schedule import Schedule
-        from veilgrid.home.devices import agent, live_site, mqtt_link
-        from veilgrid.node import main as node
 
-        # Two long waits on the monotonic clock: for maintenance, and for a party that is gone.
-        maintenance._WAKE_S, options = 5.0, node.ServeOptions
-        node.ServeOptions = lambda **values: options(**values | {"grace_s": 1.0})
-        agent.datetime = mqtt_link.datetime = _ShiftedDatetime
-        # The clock skips most minutes, so the signal and the controller's step come once an hour.
-        live_site._STEP_S, set_up = 5400.0, Schedule.__init__
-
-        def set_up_hourly(schedule: Schedule, *arguments: Any) -> None:
-            set_up(schedule, *arguments)
-            schedule.period_s = 3600.0
-
-        Schedule.__init__ = set_up_hourly
+        skip_long_waits()
         sys.exit(run())
 
 

@@ -1,0 +1,190 @@
+"""A club that follows docs/operator.md: its commands, as real processes on a clock that jumps.
+
+Commands are forked from a server that has loaded the libraries, and ``up`` forks its processes in
+the same way. Only the example values that cannot work on one machine are replaced.
+"""
+
+import os
+import pty
+import re
+import shlex
+import signal
+import subprocess
+import sys
+import time
+import traceback
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from datetime import datetime
+from functools import partial
+from pathlib import Path
+from typing import Any
+from zoneinfo import ZoneInfo
+
+from tests.support.forked_command import ForkedCommand
+from tests.support.shifted_clock import ShiftedClock, skip_long_waits
+from veilgrid.cli import main
+from veilgrid.community.log.folder import read_state
+from veilgrid.community.log.view import LogState
+from veilgrid.community.settings import read_settings
+from veilgrid.errors import VeilgridError
+from veilgrid.node import supervise
+from veilgrid.node.health import query_health
+
+PAGE = (Path(__file__).parents[2] / "docs" / "operator.md").read_text("utf-8")
+COMMANDS = re.findall(r"^    (\S.*)$", PAGE, re.MULTILINE)
+ANSWERS = dict(re.findall(r"^\| `(--[a-z-]+)` \| `([^`]+)` \|", PAGE, re.MULTILINE))
+"""The example answer to each question of ``init``, by its option."""
+ZONE = ZoneInfo(ANSWERS["--zone"])
+TIMEOUT_S = 900.0
+_PROMPT = re.compile(r"\((--[a-z-]+)\)\??(?: \[[^\]]*\])?: $")
+
+
+def _run(folder: Path, terminal: str, arguments: list[str]) -> None:
+    os.chdir(folder)
+    if terminal:
+        descriptor = os.open(terminal, os.O_RDWR | os.O_NOCTTY)
+        os.dup2(descriptor, 0)
+        os.dup2(descriptor, 1)
+        os.dup2(descriptor, 2)
+        sys.stdin = open(0, closefd=False)  # noqa: SIM115 - it lasts as long as the process
+    with ShiftedClock(folder / "clock").installed():
+        skip_long_waits()
+        supervise.spawn_python = _fork_node
+        main(arguments)
+
+
+def _fork_node(arguments: Sequence[str], *, env: Mapping[str, str], **options: Any) -> int:
+    """Do what ``spawn_python`` does for ``-m veilgrid node``, but without importing anything."""
+    if process_id := os.fork():
+        return process_id
+    code = 70
+    try:
+        os.setsid()
+        os.environ.update(env)
+        (lifeline,) = options["pass_fds"]
+        os.close(lifeline + 1)  # The pipe's other end belongs to the supervisor alone.
+        main(list(arguments[2:]))
+    except SystemExit as ended:
+        code = int(ended.code or 0)
+    except BaseException:  # noqa: BLE001 - nothing may return into the supervisor's code
+        traceback.print_exc()
+    finally:
+        os._exit(code)
+
+
+class Club:
+    """The folders and running hosts of a club.
+
+    Attributes
+    ----------
+    typed
+        The commands of the manual that have been asked for.
+    """
+
+    def __init__(self, folder: Path, stack: ExitStack) -> None:
+        self.folder = folder
+        self.clock = ShiftedClock(folder / "clock")
+        self.hosts: dict[str, ForkedCommand] = {}
+        self.typed: set[str] = set()
+        self._stack = stack
+        self._count = 0
+
+    @classmethod
+    @contextmanager
+    def running(cls, folder: Path) -> Iterator["Club"]:
+        with ExitStack() as stack:
+            club = cls(folder, stack)
+            try:
+                yield club
+            finally:
+                for host in club.hosts.values():  # They all stop at once.
+                    host.send_signal(signal.SIGTERM)
+
+    def manual(self, start: str, **renamed: str) -> str:
+        """Return the manual's one command that begins with a text, with some words replaced."""
+        (command,) = (line for line in COMMANDS if line.removeprefix("veilgrid ").startswith(start))
+        self.typed.add(command)
+        for old, new in renamed.items():
+            command = re.sub(rf"\b{old}\b", new, command)
+        return command
+
+    def _fork(self, log: Path, command: str, more: Sequence[object], terminal: str = ""):
+        program, *words = shlex.split(command)
+        assert program == "veilgrid", command
+        run = partial(_run, self.folder, terminal)
+        return self._stack.enter_context(ForkedCommand(log, *words, *more, run=run))
+
+    def run(self, command: str, *more: object, code: int = 0) -> str:
+        """Run a command to its end, and return its output."""
+        self._count += 1
+        process = self._fork(self.folder / f"command-{self._count}.txt", command, more)
+        assert process.wait() == code, process.output
+        return process.output
+
+    def shell(self, command: str) -> None:
+        """Run tar, which exits with 1 if a running process has changed a file meanwhile."""
+        done = subprocess.run(["sh", "-c", command], cwd=self.folder, check=False)
+        assert done.returncode in (0, 1)
+
+    def answer(self, command: str, *more: object, answers: Mapping[str, str]) -> str:
+        """Run a command on a terminal, give each answer once, and return all that it shows."""
+        controller, terminal = pty.openpty()
+        self._stack.callback(os.close, controller)
+        self._stack.callback(os.close, terminal)
+        os.set_blocking(controller, False)
+        process = self._fork(self.folder / "terminal.txt", command, more, os.ttyname(terminal))
+        shown, unused = "", dict(answers)
+        while True:
+            was_running = process.is_running
+            try:
+                shown += os.read(controller, 65_536).decode()
+            except BlockingIOError:
+                if not was_running:
+                    break
+                time.sleep(0.01)
+                continue
+            if prompt := _PROMPT.search(shown):
+                assert prompt[1] in unused, shown
+                os.write(controller, f"{unused.pop(prompt[1])}\n".encode())
+        assert (process.wait(), unused) == (0, {}), shown
+        return shown
+
+    def start(self, host: str, command: str, *more: object) -> None:
+        """Start a command that runs until it is stopped."""
+        self.hosts[host] = self._fork(self.folder / f"{host}.log", command, more)
+
+    def stop(self, host: str) -> None:
+        process = self.hosts.pop(host)
+        process.send_signal(signal.SIGTERM)
+        process.wait()
+
+    def set_clock(self, moment: str) -> None:
+        self.clock.set(datetime.fromisoformat(moment).replace(tzinfo=ZONE))
+
+    def let_time_pass(self, seconds: float) -> None:
+        self.clock.set(datetime.fromtimestamp(self.clock.now() + seconds, ZONE))
+
+    def wait(self, what: str, is_done: Callable[[], object], skip_s: float = 0.0) -> None:
+        """Wait for an event. With ``skip_s``, the clock jumps by as much after each look."""
+        deadline_s = time.monotonic() + TIMEOUT_S
+        while not is_done():
+            if time.monotonic() > deadline_s or not all(h.is_running for h in self.hosts.values()):
+                logs = "".join(host.output[-2500:] for host in self.hosts.values())
+                raise AssertionError(f"{what} has not happened\n{logs}")
+            time.sleep(0.5)
+            if skip_s:
+                self.let_time_pass(skip_s)
+
+    def _settings(self, host: str, node: str):
+        return read_settings(self.folder / host / "nodes" / f"{node}.toml")
+
+    def state(self, host: str = "dso", node: str = "operator") -> LogState:
+        """Return the log as a process has verified it; it is empty until then."""
+        try:
+            return read_state(self._settings(host, node)) or LogState(())
+        except VeilgridError:  # The host is still joining.
+            return LogState(())
+
+    def health(self, host: str, node: str) -> dict:
+        return query_health(self._settings(host, node).file.status)[1]
