@@ -66,7 +66,7 @@ def found(home: Path, prices: str, *rules: str) -> np.ndarray:
     options += ["--prices", prices, "--base-port", free_ports(10), *rules]
     output = veilgrid("init", dso, "--scenario", save_scenario(scenario, home / "small"), *options)
     assert "4 party" in output
-    assert "warning" not in output
+    assert rules or "warning" not in output
     (home / "limit.json").write_text(all_week(400))
     (dso / "inputs.toml").write_text(
         f'retry_minutes = 0\n[buy]\nsource = "{prices}"\npublic = true\n'

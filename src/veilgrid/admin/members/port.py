@@ -21,6 +21,8 @@ from veilgrid.pki import anonymous_client_context
 from veilgrid.signature import Signer, verify
 
 _TIMEOUT_S: Final = 20.0
+_RESPONSE_TIMEOUT_S: Final = 180.0
+"""The operator serves one newcomer at a time, and waits for the log before it responds."""
 _DOWNLOAD_TIMEOUT_S: Final = 600.0
 _REQUEST_MAX: Final = 64 << 10
 _RESPONSE_MAX: Final = 256 << 20
@@ -81,6 +83,7 @@ def call_operator(address: tuple[str, int], operator_key: bytes, request: Signed
             anonymous_client_context(None).wrap_socket(tcp_socket) as connection,
         ):
             _send(connection, msgspec.msgpack.encode(request))
+            connection.settimeout(_RESPONSE_TIMEOUT_S)
             data = _receive(connection, _RESPONSE_MAX, _DOWNLOAD_TIMEOUT_S)
         signed = msgspec.msgpack.decode(data, type=Signed)
         if verify(operator_key, RESPONSE_DOMAIN, signed.content, signed.signature):
