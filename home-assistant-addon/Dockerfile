@@ -9,4 +9,4 @@ RUN python3 -m venv /opt/veilgrid \
 ENV PATH=/opt/veilgrid/bin:$PATH NUMBA_CACHE_DIR=/data/kernels
 # Ingress forwards the requests of users who have logged in to Home Assistant from this address.
 CMD ["veilgrid", "home", "/data/home", "--host", "0.0.0.0", "--port", "8383", \
-     "--trusted-proxy", "172.30.32.2", "--home-assistant-url", "http://homeassistant:8123"]
+     "--trusted-proxy", "172.30.32.2"]

@@ -7,6 +7,7 @@ arch: [amd64, aarch64]
 startup: application
 boot: auto
 timeout: 30
+homeassistant_api: true
 ingress: true
 ingress_port: 8383
 panel_icon: mdi:transmission-tower

@@ -1,6 +1,7 @@
 """The connector for Home Assistant, from the command to the device, against a mock."""
 
 import contextlib
+import itertools
 import json
 import logging
 import shutil
@@ -22,6 +23,7 @@ from tests.support.connected_home import (
     ConnectedHome,
     bid,
     create_member,
+    pass_test,
     plan,
     settings_of,
 )
@@ -29,6 +31,7 @@ from tests.support.home_assistant_mock import TOKEN, HomeAssistantMock
 from tests.support.mock_server import Clock
 from veilgrid.cli.deploy.connect import connect
 from veilgrid.community.daily.calendar import horizon_on
+from veilgrid.community.state import CONNECTION
 from veilgrid.community.status import ServiceStatus
 from veilgrid.control.clearing import CURVE_LENGTH
 from veilgrid.errors import HandshakeFailed, InputError, SetupError, TransportError
@@ -36,11 +39,11 @@ from veilgrid.home.add_device import add_device
 from veilgrid.home.connectors.connection import load_connection, load_report, save_connection
 from veilgrid.home.connectors.history import with_imported_history
 from veilgrid.home.connectors.home_assistant import watchdog
-from veilgrid.home.connectors.home_assistant.actions import calls_for
+from veilgrid.home.connectors.home_assistant.actions import call_for, steps_for
 from veilgrid.home.connectors.home_assistant.client import Client
 from veilgrid.home.connectors.home_assistant.sensors import live_sensors
 from veilgrid.home.connectors.home_assistant.session import HomeAssistantSession
-from veilgrid.home.connectors.member_devices import SetupRequest
+from veilgrid.home.connectors.member_devices import SetupRequest, listed_devices
 from veilgrid.home.connectors.session import Order
 from veilgrid.home.connectors.setup import connect_home_assistant
 from veilgrid.home.meters import MeterHistory
@@ -103,7 +106,9 @@ def ha() -> Iterator[HomeAssistantMock]:
 
 def set_up(member: Path, ha: HomeAssistantMock, *picks: str, token: str = TOKEN, **options):
     request = SetupRequest(**{"url": ha.url, "picks": picks, "battery_kw": 5.0} | options)
-    return connect_home_assistant(settings_of(member), request, token, ha.clock())
+    result = connect_home_assistant(settings_of(member), request, token, ha.clock())
+    pass_test(settings_of(member))
+    return result
 
 
 @contextlib.contextmanager
@@ -197,7 +202,7 @@ def test_observing_offers_and_sends_nothing_but_shows_what_control_then_does(mem
     with started(member, ha) as home:
         assert [live(home, ha, 30) for _ in range(16)] == [0.0] * 16
         records = load_report(settings_of(member)).commands
-        assert [(r.device, r.command[:7], r.was_sent) for r in records] == [
+        assert [(r.device, str(r.command)[:7], r.was_sent) for r in records] == [
             ("battery", "feed in", False)
         ], "a device that was never commanded is not released for disobedience"
         assert (ha.writes, ha.automations) == ([], {})
@@ -259,7 +264,7 @@ def test_the_watchdog_acts_within_five_minutes_and_waits_for_an_absent_device(me
     ("fault", "advice"),
     [
         (lambda ha: ha.set(*ha.automations, "off"), "watchdog is off. Turn automation."),
-        (lambda ha: ha.entities.pop(LEASE), "run `veilgrid connect home-assistant DIR --control`"),
+        (lambda ha: ha.entities.pop(LEASE), "confirm your devices again"),
         (lambda ha: ha.set("sensor.level", "unavailable"), "sensor.level is unavailable. Check"),
         (lambda ha: ha.set("number.setpoint", 5000, unit_of_measurement="%"), "not W or kW"),
         (lambda ha: ha.failing.add(LEASE), "tried again in ten minutes"),
@@ -281,7 +286,7 @@ def test_a_revoked_token_is_tried_once(member, ha) -> None:
     with started(member, ha) as home:
         live(home, ha, 300)
         assert ha.logins == 1
-        assert "--new-token" in home.status.warnings["connector"]
+        assert "create a long-lived access token" in home.status.warnings["connector"]
         set_up(member, ha, token=ha.token)
         live(home, ha, 30)
         assert "connector" not in home.status.warnings
@@ -302,27 +307,27 @@ def test_a_failed_setup_says_what_to_do_and_writes_nothing(member, ha, monkeypat
         (TOKEN,): "^(?s:(?!.*made-up)).*\n.*is not DEVICE.ROLE=VALUE",
         ("car.power=sensor.grid",): "name one of grid, solar, battery",
         ("battery.speed=sensor.grid",): "write one of power",
-        ("battery.soc=sensor.levl",): "similar are sensor.level",
-        ("battery.power=sensor.level",): "has the unit %, not W or kW",
-        ("battery.normal=select.mode:Automatic",): "only 'Auto', 'Manual'",
+        ("battery.soc=sensor.levl",): "Similar are sensor.level",
+        ("battery.power=sensor.level",): "has the unit “%”, not W, kW",
+        ("battery.normal=select.mode:Automatic",): "only “Auto”, “Manual”",
         ("battery.normal=select.gone:Auto",): "select.gone is unavailable",
         ("battery.normal=number.setpoint",): "needs a value",
         ("battery.normal=number.setpoint:6000",): "takes values from -5000 to 5000",
         PICKS[:2]: "no way back to its own control",
         PICKS[1:]: "too few entities",
-        ("battery.setpoint=number.small", PICKS[2]): "covers 0 to 5 kW, but battery needs -5 to 5",
+        ("battery.setpoint=number.small", PICKS[2]): "covers 0.0 to 5.0 kW, but battery needs -5.0",
         (): "has no device to command",
     }.items():
         with pytest.raises(InputError, match=message):
             set_up(member, ha, *picks, is_controlling=True)
     ha.sources = None
-    with pytest.raises(InputError, match="add your grid meter under Settings"):
+    with pytest.raises(InputError, match="Add your grid meter under Settings"):
         set_up(member, ha)
     settings = settings_of(member)
     assert load_connection(settings) is None
     assert "battery" not in (settings.owner_folder / "devices.csv").read_text().partition("\n")[2]
     assert set_up(member, ha, "grid.power=-sensor.grid").connection.devices.keys() == {""}
-    with pytest.raises(InputError, match="the token: is empty"):
+    with pytest.raises(InputError, match="The token is empty"):
         set_up(member, ha, url=ha.url + "/page", token="")  # The token goes to no other URL.
 
     ha.sources, ha.is_admin = NEW_FORM, False
@@ -341,7 +346,7 @@ def test_commands_reach_chargers_in_amperes_and_batteries_as_modes(member, ha) -
     ha.set("number.current", 16, unit_of_measurement="A", min=6, max=16, step=1)
     ha.set("switch.charger", "on")
     car = ("car.setpoint=number.current", "car.normal=number.current:16", "car.power=sensor.solar")
-    with pytest.raises(InputError, match=r"pick car\.off and car\.on"):
+    with pytest.raises(InputError, match="Pick the roles off and on"):
         set_up(member, ha, *car)
     car += tuple(f"car.{r}=switch.charger:{v}" for r, v in (("on",) * 2, ("off",) * 2))
     modes = ("battery.hold=select.mode:Hold", "battery.charge=select.mode:Charge", PICKS[2])
@@ -358,7 +363,8 @@ def test_commands_reach_chargers_in_amperes_and_batteries_as_modes(member, ha) -
         ("battery", Order("hold"), ["Hold"]),
         ("battery", Order("charge", -5.0), ["Charge"]),
     ):
-        assert [call.state for call in calls_for(devices[name], order, states)] == expected
+        steps = steps_for(devices[name], order)
+        assert [call_for(devices[name], *step, states).state for step in steps] == expected
 
 
 LIMIT_PICKS = (
@@ -387,7 +393,7 @@ def command_both_ways(member: Path, ha: HomeAssistantMock) -> HomeAssistantSessi
 @pytest.mark.parametrize("ending", ["release", "watchdog", "new setup"])
 def test_a_release_restores_the_limits_that_commands_have_changed(member, ha, limits, ending):
     warnings = set_up(member, ha, *LIMIT_PICKS, is_controlling=True).warnings
-    assert "number.in: is set back to 4600 W" in " ".join(map(str, warnings))
+    assert "number.in = 4600 W" in " ".join(map(str, warnings))
     with contextlib.closing(command_both_ways(member, ha)) as session:
         assert limits() == ("Charge", "200.0", "300.0")
         if ending == "release":
@@ -409,7 +415,7 @@ def test_a_limit_that_is_not_known_is_asked_for(member, ha, limits) -> None:
     devices = connection.devices | {"battery": battery}
     save_connection(settings_of(member), replace(connection, devices=devices))
     with contextlib.closing(command_both_ways(member, ha)) as session:
-        assert "number.in keeps its last command" in session.problems[0]
+        assert "number.in keeps its last command" in str(session.problems[0])
     with pytest.raises(InputError, match=r"pick battery\.normal=number\.in:VALUE"):
         set_up(member, ha, is_controlling=True)
     picks = (PICKS[2], "battery.normal=number.in:4000", "battery.normal=number.out:4500")
@@ -423,3 +429,99 @@ def test_a_live_counter_is_not_read_without_its_opposite(member, ha) -> None:
     ha.sources = [NEW_FORM[0] | {"stat_energy_to": "utility:export"}]
     grid = set_up(member, ha, token=f"\ufeff{TOKEN}\r\n").connection.devices[""]
     assert live_sensors(grid).keys() == {"grid_kw"}, "bills would count no export"
+
+
+def test_picks_take_percent_direct_current_and_scripts(member, ha) -> None:
+    ha.set("number.share", 100, unit_of_measurement="%", min=0, max=100, step=1)
+    ha.set("number.amperes", 120, unit_of_measurement="A", min=0, max=200, step=1)
+    ha.set("sensor.full", 8, unit_of_measurement="kW")
+    ha.set("sensor.volts", 50, unit_of_measurement="V")
+    ha.set("script.force", "off")
+    picks = ("battery.hold=select.mode:Hold", PICKS[2], "battery.charge=number.share@sensor.full")
+    picks += ("battery.discharge=number.amperes@sensor.volts", "battery.discharge=script.force:W")
+    set_up(member, ha, *picks, is_controlling=True)
+    with contextlib.closing(HomeAssistantSession(load_connection(settings_of(member)))) as session:
+        for kw in (-2.0, 3.0):
+            session.read(ha.clock())
+            session.command({"battery": Order("power", kw)}, ha.clock())
+        ha.set("sensor.volts", "unavailable")
+        session.read(ha.clock())
+        assert not session.reachable
+    assert ha.writes == [
+        ("number.share", "25.0"),
+        ("number.amperes", "60.0"),
+        ("script.force", "{'power': 3000.0}"),
+    ]
+
+
+def test_a_battery_may_be_measured_by_direction(member, ha) -> None:
+    ha.set("sensor.size", 9600, unit_of_measurement="Wh")
+    battery = {"type": "battery", "entity_capacity": "sensor.size", "stat_rate": "sensor.made"}
+    battery["power_config"] = {}
+    for direction, watts in (
+        ("from_grid", 1),
+        ("from_solar", 20),
+        ("to_home", 300),
+        ("to_grid", 4000),
+    ):
+        ha.set(f"sensor.{direction}", watts, unit_of_measurement="W")
+        ha.set(f"sensor.{direction}_wh", watts, unit_of_measurement="Wh")
+        battery["power_config"][f"stat_rate_{direction}"] = f"sensor.{direction}"
+        battery[f"stat_energy_{direction}"] = f"sensor.{direction}_wh"
+    ha.sources = [NEW_FORM[0], battery]
+    with contextlib.closing(HomeAssistantSession(set_up(member, ha).connection)) as session:
+        values = session.read(ha.clock())
+    keys = ("kw", "produced_kwh", "consumed_kwh")
+    assert [values["battery", key] for key in keys] == pytest.approx([4.279, 4.3, 0.021])
+    assert listed_devices(settings_of(member), "home-2")["battery"].capacity_kwh == pytest.approx(
+        9.6
+    )
+
+
+def test_forecasts_are_added_up_and_keep_their_energy(member, ha) -> None:
+    hour_s = time.time() // 3600 * 3600
+
+    def at(minutes: int) -> str:
+        return datetime.fromtimestamp(hour_s + 60 * minutes, ZoneInfo(ZONE)).isoformat()
+
+    ha.answers["energy/solar_forecast"] = {
+        "hourly": {"wh_hours": {at(0): 0, at(20): 400, at(60): 1000, at(600): 500}},
+        "half-hourly": {"wh_hours": {at(minutes): 100 for minutes in range(0, 720, 30)}},
+    }
+    ha.set("weather.home", "sunny", temperature=41, temperature_unit="°F")
+    hours = [{"datetime": at(60 * hour), "temperature": 50} for hour in range(4)]
+    ha.answers["get_forecasts"] = {"response": {"weather.home": {"forecast": hours}}}
+    with contextlib.closing(HomeAssistantSession(set_up(member, ha).connection)) as session:
+        session.read(ha.clock())
+        solar_kw, outdoor_c = session.weather()
+        assert (solar_kw[0].start_s, solar_kw[-1].end_s) == (hour_s, hour_s + 11 * 3600)
+        assert sum(span.value for span in solar_kw) / 4 == pytest.approx(1.9 + 2.2)
+        assert [solar_kw[index].value for index in (0, 2, 4, 8)] == pytest.approx(
+            [0.2, 0.8, 1.2, 0.2]
+        )
+        assert (outdoor_c[0].value, outdoor_c[-1].value) == pytest.approx((5.0, 10.0))
+        assert all(a.end_s == b.start_s for a, b in itertools.pairwise(outdoor_c))
+        ha.answers["energy/solar_forecast"]["hourly"]["wh_hours"]["noon"] = 5
+        ha.answers["get_forecasts"] = {}
+        assert [len(spans) for spans in session.weather()] == [0, 1]
+    with pytest.raises(InputError, match="has the unit “%”"):
+        set_up(member, ha, "grid.outdoor=sensor.level")
+
+
+def test_a_connection_of_an_earlier_release_is_still_commanded_and_released(member, ha) -> None:
+    """The text has the form that 96545413 stores."""
+    battery = set_up(member, ha, *PICKS, is_controlling=True).connection.devices["battery"]
+    settings_of(member).state.path(CONNECTION).write_text(
+        f"""{{"system":"home-assistant","url":"{ha.url}","bus":"home-2","token":"{TOKEN}",
+        "ca_file":"","is_controlling":true,"picks":{json.dumps(PICKS)},"devices":{{"battery":{{
+        "kind":"battery","sensors":{{"kw":[{{"entity":"sensor.charging","sign":-1.0}}]}},
+        "actions":{{"setpoint":[{{"entity":"number.setpoint","value":"","sign":1.0}},
+        {{"entity":"select.mode","value":"Manual","sign":1.0}}],
+        "normal":[{{"entity":"select.mode","value":"Auto","sign":1.0}}]}},"interface":"power",
+        "kw_per_ampere":0.0,"lease":"{LEASE}","watchdog":"{battery.watchdog}",
+        "loadpoint":0}}}}}}"""
+    )
+    with contextlib.closing(command_both_ways(member, ha)) as session:
+        assert (ha.state("sensor.charging"), session.problems) == ("200.0", [])
+        session.command({}, ha.clock())
+    assert (ha.state("select.mode"), ha.state(LEASE)) == ("Auto", "0.0")

@@ -1,4 +1,7 @@
-"""A loopback mock that follows Home Assistant 2026.11 and runs the automations that it is given."""
+"""A loopback mock that follows Home Assistant 2026.11 and runs the automations that it is given.
+
+It also answers below `/core`, as the Supervisor 090ef31ec does for an add-on.
+"""
 
 import contextlib
 import json
@@ -18,19 +21,24 @@ from tests.support.mock_server import Clock, MockServer
 TOKEN = "eyJhbGciOi.a-made-up-token.for-the-tests"  # noqa: S105
 
 
-class _Rejected(Exception):
-    pass
+class Rejected(Exception):
+    """An error of Home Assistant, with its code and its message."""
 
 
 class HomeAssistantMock(MockServer):
     """A home with a load of 800 W and a battery that follows a set-point in the mode Manual."""
 
-    websocket_paths = ("/api/websocket",)
+    websocket_paths = ("/api/websocket", "/core/api/websocket")
 
     def __init__(self, clock: Clock) -> None:
         super().__init__(clock)
         self.entities: dict[str, dict] = {}
         self.sources: list[dict] | None = None
+        self.consumers: list[dict] = []
+        self.registry: list[dict] = []
+        self.answers: dict[str, object] = {}
+        self.stand_in = None
+        self._is_reloading = False
         self.statistics: dict[str, list[dict]] = {}
         self.automations: dict[str, dict] = {}
         self.writes: list[tuple[str, str]] = []
@@ -58,6 +66,8 @@ class HomeAssistantMock(MockServer):
         return self.entities.get(entity, {"s": "unknown"})["s"]
 
     def _simulate(self) -> None:
+        if self.stand_in is not None:
+            return
         is_manual = self.state("select.mode") == "Manual"
         feed_w = float(self.state("number.setpoint")) if is_manual else 800.0
         self.set("sensor.charging", -feed_w, unit_of_measurement="W")
@@ -100,7 +110,7 @@ class HomeAssistantMock(MockServer):
                     continue
                 try:
                     reply = {"type": "result", "success": True, "result": self._answer(message)}
-                except _Rejected as error:
+                except Rejected as error:
                     details = {"code": error.args[0], "message": error.args[-1]}
                     reply = {"type": "result", "success": False, "error": details}
                 if event := self._changes(known):
@@ -125,21 +135,41 @@ class HomeAssistantMock(MockServer):
         return event
 
     def _answer(self, message: dict) -> object:
+        if self.stand_in is not None:
+            self.stand_in.tick()
+        if (key := message.get("service", message["type"])) in self.answers:
+            return self.answers[key]
         match message["type"]:
+            case "config/entity_registry/list":
+                return self.registry
             case "get_states":
+                # As observed, enabling an entity makes those of its integration unavailable.
+                for entry in self.registry if self._is_reloading else ():
+                    self.set(entry["entity_id"], "unavailable")
+                self._is_reloading = False
                 items = self.entities.items()
                 return [{"entity_id": e, "state": v["s"], "attributes": v["a"]} for e, v in items]
             case "energy/get_prefs":
                 if self.sources is None:
-                    raise _Rejected("not_found", "No prefs")
-                return {"energy_sources": self.sources}
+                    raise Rejected("not_found", "No prefs")
+                return {"energy_sources": self.sources, "device_consumption": self.consumers}
             case "recorder/statistics_during_period":
                 return {k: v for k, v in self.statistics.items() if k in message["statistic_ids"]}
             case "input_number/list":
                 return [{"id": key, "name": name} for key, name in self._helpers.items()]
+            case _:
+                self._change(message)
+                return None
+
+    def _change(self, message: dict) -> None:
+        match message["type"]:
+            case "config/entity_registry/update":
+                entry = next(e for e in self.registry if e["entity_id"] == message["entity_id"])
+                entry["disabled_by"] = message["disabled_by"]
+                self._is_reloading = True
             case "input_number/create":
                 if not self.is_admin:
-                    raise _Rejected("unauthorized", "Unauthorized")
+                    raise Rejected("unauthorized", "Unauthorized")
                 self._helpers[key := re.sub(r"\W", "_", message["name"])] = message["name"]
                 self.set(
                     f"input_number.{key}", float(message["min"]), friendly_name=message["name"]
@@ -148,24 +178,35 @@ class HomeAssistantMock(MockServer):
                 del self._helpers[key := message["input_number_id"]]
                 del self.entities[f"input_number.{key}"]
             case "call_service":
-                self._call(message["service"], message["target"], message["service_data"])
+                service = f"{message['domain']}.{message['service']}"
+                self._call(service, message.get("target", {}), message["service_data"])
             case kind if kind not in ("ping", "subscribe_entities"):
-                raise _Rejected("unknown_command")
-        return None
+                raise Rejected("unknown_command")
 
     def _call(self, service: str, target: dict, data: dict) -> None:
-        entity = target["entity_id"]
+        entity = target.get("entity_id", "")
         if entity in self.failing:
-            raise _Rejected("home_assistant_error", "The inverter does not answer")
-        if self.state(entity) in ("unavailable", "unknown"):
+            raise Rejected("home_assistant_error", "The inverter does not answer")
+        if entity and (entity not in self.entities or self.state(entity) == "unavailable"):
             return  # Home Assistant reports success all the same.
+        attributes = self.entities[entity]["a"] if entity else {}
+        is_bounded = "value" in data and "min" in attributes
+        if is_bounded and not attributes["min"] <= data["value"] <= attributes["max"]:
+            raise Rejected("service_validation_error", "The value is out of range")
+        if "option" in data and data["option"] not in attributes["options"]:
+            raise Rejected("service_validation_error", "The option is not valid")
+        if self.stand_in is not None and "veilgrid" not in entity:
+            self.stand_in.call(service, entity, data)
+            return
         value = float(data["value"]) if "value" in data else data.get("option")
+        value = data.get("variables", value)
         self.set(entity, service.rpartition("_")[2] if value is None else value)
         if "veilgrid" not in entity:
             self.writes.append((entity, self.state(entity)))
         self._simulate()
 
     def request(self, method: str, path: str, headers: dict, body: bytes) -> tuple[int, object]:
+        path = path.removeprefix("/core")
         identifier = path.removeprefix("/api/config/automation/config/")
         if identifier == path or headers["Authorization"] != f"Bearer {self.token}":
             return 404 if identifier == path else 401, {}
@@ -179,21 +220,26 @@ class HomeAssistantMock(MockServer):
         return 200, {"result": "ok"}
 
     def run_automations(self, trigger: str = "tick") -> None:
+        if self.stand_in is not None:
+            self.stand_in.tick()
         for entity, automation in self.automations.items():
             assert trigger in [one["id"] for one in automation["triggers"]]
             attributes = SimpleNamespace(last_triggered=self._triggered_s.get(entity))
             variables = {"this": SimpleNamespace(attributes=attributes), "trigger": {"id": trigger}}
             if self.state(entity) == "on" and self._hold(automation["conditions"], variables):
                 self._triggered_s[entity] = self.clock()
-                self._run(automation["actions"])
+                with contextlib.suppress(Rejected):
+                    self._run(automation["actions"])
 
     def _run(self, steps: list[dict]) -> None:
         for step in steps:
             if "if" in step and self._hold(step["if"], {}):
                 self._run(step["then"])
+            elif "stop" in step:
+                raise Rejected("stopped")
             elif "action" in step:
-                with contextlib.suppress(*[_Rejected] * step.get("continue_on_error", False)):
-                    self._call(step["action"], step["target"], step["data"])
+                with contextlib.suppress(*[Rejected] * step.get("continue_on_error", False)):
+                    self._call(step["action"], step.get("target", {}), step["data"])
 
     def _hold(self, conditions: list[dict], variables: dict) -> bool:
         mock = self
@@ -205,6 +251,8 @@ class HomeAssistantMock(MockServer):
                 return SimpleNamespace(last_changed=mock._changed_s[entity])
 
         def holds(condition: dict) -> bool:
+            if "or" in condition:
+                return any(map(holds, condition["or"]))
             if "not" in condition:
                 return not any(map(holds, condition["not"]))
             if condition["condition"] == "template":
@@ -220,6 +268,9 @@ class HomeAssistantMock(MockServer):
             state = self.state(condition["entity_id"])
             if condition["condition"] == "state":
                 return state == condition["state"]
-            return state != "unavailable" and condition["above"] < float(state) < condition["below"]
+            return (
+                state not in ("unavailable", "unknown")
+                and condition["above"] < float(state) < condition["below"]
+            )
 
         return all(map(holds, conditions))

@@ -124,7 +124,7 @@ def install(folder: Path, python: str) -> None:
     script = "from homeassistant.const import BASE_PLATFORMS as names; print(*names)"
     names = subprocess.check_output([environment / "bin/python", "-c", script], text=True).split()
     names += ["homeassistant", "frontend", "backup", "hardware", "network", "isal", "analytics"]
-    names += ["automation", "energy", "recorder", "template"]
+    names += ["automation", "energy", "recorder", "template", "modbus", "integration", "filter"]
     package, requirements = next(environment.glob("lib/*/site-packages/homeassistant")), set()
     for name in names:  # The list grows by the dependencies.
         manifest = json.loads((package / "components" / name / "manifest.json").read_text())
@@ -158,9 +158,14 @@ def running(command: list, log: Path) -> Iterator[subprocess.Popen]:
             process.kill()
 
 
+def has_passed(member: Path) -> bool:
+    tests = json.loads(veilgrid("connect", "status", member, "--json"))["tests"]
+    return {test["state"] for test in tests.values()} == {"passed"}
+
+
 class Trial:
-    def __init__(self, folder: Path) -> None:
-        self.run, self.token = folder / "run", ""
+    def __init__(self, folder: Path, name: str = "run") -> None:
+        self.run, self.token = folder / name, ""
         shutil.rmtree(self.run, ignore_errors=True)
         (config := self.run / "config").mkdir(parents=True)
         (config / "configuration.yaml").write_text(CONFIGURATION)
@@ -180,7 +185,7 @@ class Trial:
 
     def onboard(self) -> None:
         context, app = tls_context(None), {"client_id": f"{URL}/"}
-        wait_for("Home Assistant answers", lambda: fetch(f"{URL}/api/onboarding", context), 300)
+        wait_for("Home Assistant answers", lambda: fetch(f"{URL}/api/onboarding", context), 600)
         user = {"name": "a", "username": "a", "password": secrets.token_hex(), "language": "en"}
         body = json.dumps(app | user).encode()
         code = json.loads(fetch(f"{URL}/api/onboarding/users", context, body=body))["auth_code"]
@@ -242,6 +247,7 @@ class Trial:
             assert (self.state(MODE), self.state(CHARGER)) == ("Auto", "on")
 
             member.allow_control(SETPOINT, NORMAL, **CAR)
+            wait_for("both devices have passed the test", lambda: has_passed(member.folder), 1500)
             wait_for("the first command is at the battery", self.is_charging, 300)
             wait_for("the charger is stopped", self.is_car_stopped, 300)
             first_start.close()

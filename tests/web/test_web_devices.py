@@ -1,27 +1,53 @@
 """Connecting a home's devices on its page, with a mock of Home Assistant."""
 
+import contextlib
+import shutil
 import time
+from pathlib import Path
+
+import pytest
 
 from tests.support.connected_home import create_member, settings_of
-from tests.support.connector_mocks import TOKEN as ACCESS_TOKEN
-from tests.support.connector_mocks import Clock, HomeAssistantMock
-from tests.support.web_client import TOKEN, Browser, text
+from tests.support.connector_mocks import EvccMock
+from tests.support.home_assistant_mock import TOKEN as ACCESS_TOKEN
+from tests.support.home_assistant_mock import HomeAssistantMock
+from tests.support.mock_server import Clock
+from tests.support.web_client import TOKEN, Browser, internals, text
+from veilgrid.errors import SetupError
+from veilgrid.home.connectors import connection
 from veilgrid.home.connectors.connection import load_connection
 from veilgrid.secret import Secret
 from veilgrid.web.app import create_home_app
 from veilgrid.web.middleware import Token
+from veilgrid.web.processes import ProcessMonitor
 from veilgrid.web.rendering import Home
 
 
-def test_a_household_connects_changes_and_disconnects_home_assistant(tmp_path):
-    folder = create_member(tmp_path)
+@pytest.fixture(scope="module")
+def new_member(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return create_member(tmp_path_factory.mktemp("devices"))
+
+
+@pytest.fixture
+def folder(new_member: Path, tmp_path: Path) -> Path:
+    return shutil.copytree(new_member, tmp_path / "anna")
+
+
+@pytest.fixture
+def member(folder: Path) -> Browser:
     home = Home(folder=folder, token=Token(Secret(TOKEN)))
     home.joined.set()
-    member, pages = Browser(create_home_app(home)), []
-    member.log_in()
+    browser = Browser(create_home_app(home))
+    browser.log_in()
+    return browser
+
+
+def test_a_household_connects_changes_and_disconnects_home_assistant(folder, member):
+    pages = []
 
     def step(status: int = 200, **fields) -> str:
         pages.append(member.submit("/join", **fields))
+        assert not internals(pages[-1].text)
         return text(pages[-1], status)
 
     mock = HomeAssistantMock(Clock(time.time()))
@@ -51,3 +77,81 @@ def test_a_household_connects_changes_and_disconnects_home_assistant(tmp_path):
     mock.close()
     for secret in (ACCESS_TOKEN, TOKEN):
         assert not any(secret in page.text for page in pages)
+
+
+def test_each_command_takes_as_many_writes_as_it_needs(folder, member):
+    with contextlib.closing(HomeAssistantMock(Clock(time.time()))) as mock:
+        mock.sources = [{"type": "grid", "stat_rate": "sensor.grid"}]
+        mock.sources.append({"type": "battery", "stat_soc": "sensor.level", "capacity": 10})
+        member.submit("/join", action="connect", url=mock.url, access_token=ACCESS_TOKEN)
+        page = member.submit("/join", action="battery", battery_kw="5")
+        assert page.text.count('name="pick:battery.charge"') == 3
+        for name in "abc":
+            mock.set(f"switch.{name}", "off")
+        picks = {"pick:battery.charge": [f"switch.{name}:on" for name in "abc"]}
+        picks |= {"pick:battery.hold": "select.mode:Hold", "pick:battery.normal": "switch.a:off"}
+        page = member.submit("/join", action="save", **picks)
+        assert page.text.count('name="pick:battery.charge"') == 4
+    assert len(load_connection(settings_of(folder)).devices["battery"].actions["charge"]) == 3
+
+
+def test_a_battery_is_added_later_only_when_the_system_has_one_and_never_silently(member):
+    with contextlib.closing(EvccMock(Clock(time.time()))) as mock:
+        status, state = mock.request("GET", "/api/state", {}, b"")
+        del state["battery"]
+        mock.request = lambda *_: (status, state)
+        shown = text(member.submit("/join", action="connect", system="evcc", url=mock.url))
+        assert ("No battery was found" in shown, "Add the battery" in shown) == (True, False)
+        ratings = {"action": "battery", "battery_kw": "5"}
+        assert "No battery is added" in text(member.submit("/join", **ratings), 422)
+        del mock.request
+        mock.capacities_kwh = [None]
+        assert "Add the battery" in text(member.get("/join"))
+        assert "its power and its capacity" in text(member.submit("/join", **ratings), 422)
+        assert "Add the battery" not in text(member.submit("/join", **ratings, battery_kwh="9"))
+
+
+def test_the_add_on_needs_no_address_and_stores_no_token(folder, member, monkeypatch):
+    with contextlib.closing(HomeAssistantMock(Clock(time.time()))) as mock:
+        mock.sources = [{"type": "grid", "stat_rate": "sensor.grid"}]
+        monkeypatch.setattr(connection, "SUPERVISOR_URL", f"{mock.url}/core")
+        monkeypatch.setenv("SUPERVISOR_TOKEN", ACCESS_TOKEN)
+        page = member.get("/join").text
+        assert (f'value="{mock.url}/core"' in page, "access_token" in page) == (True, False)
+        shown = text(member.submit("/join", action="connect", url=mock.url), 422)
+        assert (mock.logins, "The token is empty" in shown) == (0, True), "it goes nowhere else"
+        text(member.submit("/join", action="connect", url=f"{mock.url}/core"))
+        mock.token = "of the next start"  # noqa: S105
+        monkeypatch.setenv("SUPERVISOR_TOKEN", mock.token)
+        assert "Confirm your devices" in text(member.get("/join"))
+    assert load_connection(settings_of(folder)).token == ""
+
+
+def test_the_health_check_of_the_add_on_reflects_the_site(folder):
+    clock, health = Clock(1e9), {}
+
+    def health_of(node: str) -> dict:
+        if not health:
+            raise SetupError("no answer")
+        return {"node": node, "day": "", "missing": {}, "days_ended": 0, "days_failed": 0} | health
+
+    app = create_home_app(Home(folder=folder, token=Token(Secret(TOKEN))))
+
+    def check() -> tuple[int, str]:
+        if app.state.web.monitor is not None:
+            app.state.web.monitor.poll()
+        response = Browser(app).get("/api/health")
+        return response.status_code, response.json()["status"]
+
+    assert check() == (200, "ok"), "a member who has not joined must not be restarted"
+    app.state.web.monitor = ProcessMonitor(folder, health_of, clock)
+    assert check() == (200, "starting")
+    health["state"] = "waiting"
+    assert check() == (200, "ok")
+    health["missing"] = {"party-1": "no connection"}
+    assert check() == (200, "degraded")
+    health["service_failures"] = {"connector": "has crashed"}
+    assert check() == (503, "failed")
+    health.clear()
+    clock.now_s += 301
+    assert check() == (503, "down")

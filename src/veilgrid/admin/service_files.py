@@ -99,6 +99,7 @@ def _unit_text(final_folder: Path, page_options: Sequence[str] | None, owner: in
 # sudo cp {quoted_folder}/{UNIT_FILE} /etc/systemd/system/ && sudo systemctl enable --now veilgrid
 [Unit]
 Description=veilgrid, all processes of one deployment on this host
+# Without a hardware clock, also enable systemd-time-wait-sync, or chrony-wait with chrony.
 Wants=network-online.target time-sync.target
 After=network-online.target time-sync.target
 StartLimitIntervalSec=0

@@ -11,13 +11,16 @@ from zoneinfo import ZoneInfo
 
 import click
 import msgspec
+from msgspec.structs import replace
 
 from veilgrid.community.settings import Settings, local_node_files, read_settings
-from veilgrid.errors import Finding, InputError
+from veilgrid.errors import Finding, HandshakeFailed, InputError
 from veilgrid.feeds.http_client import read_secret_file
 from veilgrid.home.connectors import setup
+from veilgrid.home.connectors.abilities import load_results
 from veilgrid.home.connectors.connection import (
     Connection,
+    ConnectorReport,
     SetupResult,
     load_connection,
     load_report,
@@ -40,7 +43,12 @@ _COMMON: tuple[_Decorator, ...] = (
 _SETUP: tuple[_Decorator, ...] = (
     *_COMMON,
     click.argument("arguments", metavar="[URL] [DEVICE.ROLE=VALUE]...", nargs=-1),
-    click.option("--control", is_flag=True, help="Command the devices. Default: only observe."),
+    click.option(
+        "--control",
+        is_flag=True,
+        help="Command the devices, after a test of some minutes that charges, holds and releases "
+        "each one. Default: only observe.",
+    ),
     click.option("--battery-kw", type=_RATING, help="Power of a battery that is not listed yet."),
     click.option(
         "--battery-kwh", type=_RATING, help="Capacity of a battery that is not listed yet."
@@ -83,7 +91,10 @@ def connect() -> None:
 def home_assistant(
     folder: Path, as_json: bool, token_file: Path | None, new_token: bool, **options: Any
 ) -> int:
-    """Read the sensors of Home Assistant's Energy dashboard, and command the entities you pick.
+    """Read the sensors of Home Assistant's Energy dashboard, and command the devices you confirm.
+
+    It names the batteries and chargers that it finds. Confirm one as in battery.profile=sungrow, or
+    pick its entities yourself.
 
     DIR is your folder. The URL, the token and the picks are kept, so a later call needs only what
     changes. A running process follows within seconds.
@@ -102,7 +113,10 @@ def home_assistant(
             click.echo(f"warning: others can read {token_file}; delete it afterwards", err=True)
     elif not setup.has_token_for(settings, request.url) or new_token:
         token = _ask_for_token()
-    result = setup.connect_home_assistant(settings, request, token, time.time())
+    try:
+        result = setup.connect_home_assistant(settings, request, token, time.time())
+    except HandshakeFailed as error:
+        raise HandshakeFailed(f"{error} --new-token asks for it.") from None
     return _print_setup(result, folder, as_json=as_json)
 
 
@@ -131,11 +145,18 @@ def status(folder: Path, bus: str, as_json: bool) -> int:
         raise InputError([Finding(str(folder), "has no connection", advice)])
     report = load_report(settings)
     is_running = report is not None and report.is_current(time.time())
+    results = load_results(settings, connection)
     if as_json:
-        extra = {"running": is_running, "report": msgspec.to_builtins(report)}
+        tests = {
+            name: {"state": result.state, "passed": result.passed, "text": str(result.text)}
+            for name, result in results.items()
+        }
+        extra = {"running": is_running, "report": report and _plain(report), "tests": tests}
         click.echo(json.dumps(_summary(connection) | extra))
         return 0
     _print_connection(connection)
+    for result in results.values():
+        click.echo(f"test {result.state}: {result.text}")
     if report is None or not is_running:
         click.echo(f"The site process has not reported lately; `veilgrid up {folder}` starts it.")
     else:
@@ -150,6 +171,18 @@ def status(folder: Path, bus: str, as_json: bool) -> int:
         when = datetime.fromtimestamp(record.time_s, ZoneInfo(settings.deployment.zone))
         verb = "was set to" if record.was_sent else "would have been set to"
         click.echo(f"{when:%Y-%m-%d %H:%M} {record.device} {verb}: {record.command}")
+    return 0
+
+
+@connect.command("test")
+@_with(_COMMON)
+def repeat_test(folder: Path, bus: str, as_json: bool) -> int:
+    """Repeat the commissioning test, which charges, holds and releases each commanded device.
+
+    The running site process carries it out, and controls a device again when that has passed.
+    """
+    connection = setup.repeat_test(_site(folder, bus))
+    click.echo(json.dumps(_summary(connection)) if as_json else _test_text(folder))
     return 0
 
 
@@ -215,6 +248,20 @@ def _summary(connection: Connection) -> dict[str, object]:
     }
 
 
+def _plain(report: ConnectorReport) -> object:
+    """Return a report for JSON, with its notices as English texts."""
+    commands = tuple(replace(record, command=str(record.command)) for record in report.commands)
+    problems = tuple(map(str, report.problems))
+    return msgspec.to_builtins(replace(report, commands=commands, problems=problems))
+
+
+def _test_text(folder: Path) -> str:
+    return (
+        "The site process first tests each device for some minutes; "
+        f"`veilgrid connect status {folder}` shows the results."
+    )
+
+
 def _print_connection(connection: Connection) -> None:
     task = "controls the devices" if connection.is_controlling else "only observes"
     click.echo(f"{connection.bus} is linked with {connection.name}, and {task}.")
@@ -225,6 +272,7 @@ def _print_connection(connection: Connection) -> None:
             if key in device.sensors
         ]
         parts += [f"loadpoint {device.loadpoint}"] * bool(device.loadpoint)
+        parts += [f"profile {device.profile}"] * bool(device.profile)
         parts += [f"commands: {device.interface}"] * (device.interface != "none")
         parts += [f"watchdog {device.watchdog}"] * bool(device.watchdog)
         click.echo(f"  {name or GRID_NAME}: {', '.join(parts) or 'readings'}")
@@ -248,7 +296,9 @@ def _print_setup(result: SetupResult, folder: Path, *, as_json: bool) -> int:
         click.echo(f"Added to your devices from the next plan on: {', '.join(result.added)}.")
     if result.history_hours:
         click.echo(f"Loaded {result.history_hours} hours of history for the forecast.")
-    if not connection.is_controlling:
+    if connection.is_controlling:
+        click.echo(_test_text(folder))
+    else:
         click.echo(
             f"`veilgrid connect status {folder}` shows what would have been commanded; "
             "--control turns the commands on."

@@ -1,5 +1,6 @@
 """The stored connection of a site process, and the report on what its connector does."""
 
+import os
 import ssl
 from pathlib import Path
 from typing import Final, Literal
@@ -16,21 +17,54 @@ from veilgrid.i18n.notices import Notice
 System = Literal["home-assistant", "evcc"]
 SYSTEM_NAMES: Final[dict[System, str]] = {"home-assistant": "Home Assistant", "evcc": "evcc"}
 REPORT_INTERVAL_S: Final = 30.0
+SUPERVISOR_URL = "http://supervisor/core"
+"""The address at which Home Assistant's Supervisor forwards the requests of an add-on."""
 
 
 class Term(msgspec.Struct, frozen=True):
-    """One sensor in the sum that makes a reading. It may be a statistic without an entity."""
+    """One sensor in the sum that makes a reading. It may be a statistic without an entity.
+
+    ``on_states`` are the texts of a status sensor that count as on; ``*`` is any text.
+    """
 
     entity: str
     sign: float = 1.0
+    on_states: tuple[str, ...] = ()
 
 
 class Action(msgspec.Struct, frozen=True):
-    """An entity to set. A number without a ``value`` gets the commanded power times ``sign``."""
+    """An entity to set. A number without a ``value`` gets the commanded power times ``sign``.
+
+    Attributes
+    ----------
+    unit
+        The unit in which it takes the power, if the entity has none.
+    reference
+        The sensor of the power at 100 % for a percentage, or of the voltage for a current.
+    service, data, field
+        An action of an integration, which is called instead, and the field that gets the power.
+    is_conditional
+        The entity is available only in some modes, or only with a car.
+    is_restored
+        The value is the one that the entity had at the setup.
+    is_repeated
+        It is written even if the entity shows the value, and it renews a command.
+    is_unchecked
+        The entity need not show the value after a release.
+    """
 
     entity: str
     value: str = ""
     sign: float = 1.0
+    unit: str = ""
+    reference: str = ""
+    service: str = ""
+    data: dict[str, str | int] = {}
+    field: str = ""
+    is_conditional: bool = False
+    is_restored: bool = False
+    is_repeated: bool = False
+    is_unchecked: bool = False
 
     @property
     def domain(self) -> str:
@@ -53,6 +87,8 @@ class LinkedDevice(msgspec.Struct, frozen=True, kw_only=True):
         The helper and the automation in Home Assistant that end commands which nobody renews.
     loadpoint
         The number of a charger in evcc, from 1.
+    profile
+        The profile that the actions come from; empty if they were picked.
     renewal_s
         A command expires unless it is repeated this often; zero if it lasts.
     response_s
@@ -69,6 +105,7 @@ class LinkedDevice(msgspec.Struct, frozen=True, kw_only=True):
     lease: str = ""
     watchdog: str = ""
     loadpoint: int = 0
+    profile: str = ""
     renewal_s: float = 0.0
     response_s: float = 0.0
     command_gap_s: float = 0.0
@@ -79,6 +116,8 @@ class Connection(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes
     ----------
+    outdoor_entity
+        The weather entity or the sensor of the outdoor temperature in Home Assistant.
     test_id
         Names the commissioning test that the member has consented to. It is empty in connections
         of earlier releases, which are controlled untested.
@@ -92,6 +131,7 @@ class Connection(msgspec.Struct, frozen=True, kw_only=True):
     is_controlling: bool = False
     devices: dict[str, LinkedDevice] = {}
     picks: tuple[str, ...] = ()
+    outdoor_entity: str = ""
     test_id: str = ""
 
     def __repr__(self) -> str:
@@ -101,6 +141,11 @@ class Connection(msgspec.Struct, frozen=True, kw_only=True):
     def name(self) -> str:
         """The system and its address, for messages."""
         return f"{SYSTEM_NAMES[self.system]} at {self.url}"
+
+    @property
+    def access_token(self) -> str:
+        """The token to log in with. The Supervisor's is never stored, and goes only to it."""
+        return supervisor_token() if self.url == SUPERVISOR_URL else self.token
 
     def tls_context(self) -> ssl.SSLContext:
         """Return settings that trust the CA file, or the system's CAs; for plain HTTP, nobody."""
@@ -142,6 +187,16 @@ class ConnectorReport(msgspec.Struct, frozen=True, kw_only=True):
     def is_current(self, now_s: float) -> bool:
         """Return whether the process that wrote it still appears to run."""
         return abs(now_s - self.time_s) <= 4 * REPORT_INTERVAL_S
+
+
+def supervisor_token() -> str:
+    """Return the token that the Supervisor gives an add-on at each start; elsewhere none."""
+    return os.environ.get("SUPERVISOR_TOKEN", "")
+
+
+def supervisor_url() -> str:
+    """Return the address of Home Assistant if this is an add-on, and otherwise an empty string."""
+    return SUPERVISOR_URL if supervisor_token() else ""
 
 
 def load_connection(settings: Settings) -> Connection | None:

@@ -15,6 +15,7 @@ from veilgrid.home.add_device import add_device
 from veilgrid.home.connectors.connection import Connection
 from veilgrid.home.connectors.history import HourlyKw
 from veilgrid.home.member_data import open_member_data
+from veilgrid.i18n.notices import as_finding, make_notice
 
 GRID_NAME: Final = "grid"
 """The name of the grid meter in picks and reports."""
@@ -97,6 +98,11 @@ def listed_devices(settings: Settings, bus: str) -> dict[str, DeviceSettings]:
     return device_settings(d for d in scenario.devices if d.bus == bus and d.kind != "inverter")
 
 
+def is_only_one(kind: str, listed: Mapping[str, DeviceSettings]) -> bool:
+    """Return whether exactly one device is of a kind, so that a system's sum is its own."""
+    return sum(device.kind == kind for device in listed.values()) == 1
+
+
 def unlisted_devices(
     settings: Settings,
     listed: Mapping[str, DeviceSettings],
@@ -107,30 +113,41 @@ def unlisted_devices(
 
     ``found`` has the kinds that the system knows, with the capacity in kWh if it knows that too.
     """
-    new, warnings, kinds = {}, [], {device.kind for device in listed.values()}
+    new = {}
+    warnings: list[Finding] = []
+    kinds = {device.kind for device in listed.values()}
     has_profiles = any(settings.owner_folder.glob("[aA]vailable*"))
     for kind, capacity_kwh in found.items():
         name, kw, kwh = NEW_NAMES[kind], request.battery_kw, request.battery_kwh or capacity_kwh
         if kind in kinds:
             continue
         if name in listed or (kind == "pv" and has_profiles):
-            advice = "add it with `veilgrid member add-device`, and repeat this command"
+            notice = make_notice(
+                "device_not_listed",
+                "{name} is not among your devices, so it counts as part of the load. Add it with "
+                "`veilgrid member add-device`, and connect again.",
+                name=name,
+            )
+            warnings.append(as_finding(notice, f"the {name} system"))
         elif kind == "battery" and not (kw and kwh):
+            notice = make_notice(
+                "battery_needs_ratings",
+                "The battery counts as part of the load until you give its power and its capacity.",
+            )
             advice = f"repeat this command with --battery-kw{'' if kwh else ' and --battery-kwh'}"
+            warnings.append(as_finding(notice, f"the {name} system", advice))
+        elif kind == "battery" and kw and kwh:
+            new[name] = DeviceSettings(kind=kind, draw_kw=kw, feed_kw=kw, capacity_kwh=kwh)
         else:
             new[name] = DeviceSettings(kind=kind)
-            if kind == "battery" and kw and kwh:
-                new[name] = DeviceSettings(kind=kind, draw_kw=kw, feed_kw=kw, capacity_kwh=kwh)
-            continue
-        problem = "is not among your devices, so it counts as part of the load"
-        warnings.append(Finding(f"the {name} system", problem, advice))
-    if (request.battery_kw or request.battery_kwh or request.battery_wear) and (
-        "battery" in kinds or "battery" not in found
-    ):
-        problem = (
-            "are ignored, because they are only for a battery that is found and not yet listed"
+    has_ratings = request.battery_kw or request.battery_kwh or request.battery_wear
+    if has_ratings and ("battery" in kinds or "battery" not in found):
+        notice = make_notice(
+            "battery_ratings_ignored",
+            "No battery is added, because the connected system reports none that is not among "
+            "your devices already. Set the battery up there first.",
         )
-        warnings.append(Finding("--battery-kw, --battery-kwh and --battery-wear", problem))
+        warnings.append(as_finding(notice, "--battery-kw, --battery-kwh and --battery-wear"))
     return new, warnings
 
 

@@ -5,7 +5,7 @@ and from the member's earlier picks, so it can be repeated after any change.
 """
 
 import contextlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 
 from msgspec.structs import replace
 
@@ -13,6 +13,7 @@ from veilgrid.community.settings import Settings
 from veilgrid.community.state import CONNECTION, CONNECTOR_REPORT, StateError
 from veilgrid.control.site.settings import DeviceSettings
 from veilgrid.errors import Finding, InputError, SetupError, TransportError
+from veilgrid.home.connectors.abilities import with_new_test
 from veilgrid.home.connectors.connection import (
     Connection,
     LinkedDevice,
@@ -21,46 +22,39 @@ from veilgrid.home.connectors.connection import (
     load_connection,
     parse_url,
     save_connection,
+    supervisor_url,
 )
 from veilgrid.home.connectors.evcc import EvccClient, EvccState
 from veilgrid.home.connectors.history import AVAILABLE_TABLE, LOAD_TABLE, save_imported_history
-from veilgrid.home.connectors.home_assistant.client import Client, EntityState
-from veilgrid.home.connectors.home_assistant.picks import apply_picks
-from veilgrid.home.connectors.home_assistant.restoring import restore_numbers
-from veilgrid.home.connectors.home_assistant.sensors import (
-    Source,
-    dashboard_sources,
-    fetch_history,
-    live_sensors,
-    read_sensor,
-)
+from veilgrid.home.connectors.home_assistant.client import Client
+from veilgrid.home.connectors.home_assistant.dashboard import fetch_history
+from veilgrid.home.connectors.home_assistant.linking import link_devices, outdoor_entity
+from veilgrid.home.connectors.home_assistant.survey import enable_confirmed, survey_home
 from veilgrid.home.connectors.home_assistant.watchdog import install_watchdog, remove_watchdog
 from veilgrid.home.connectors.member_devices import (
-    GRID_NAME,
     NEW_NAMES,
     SetupRequest,
     add_devices,
     choose_bus,
+    is_only_one,
     listed_devices,
     merge_picks,
     split_pick,
     unlisted_devices,
 )
 from veilgrid.home.devices.readings import GRID
+from veilgrid.i18n.notices import as_finding, make_notice
 
 _EXAMPLE_URLS = {
-    "home-assistant": "http://homeassistant.local:8123",
+    "home-assistant": "http://homeassistant.local",
     "evcc": "http://evcc.local:7070",
 }
 
 
 def has_token_for(settings: Settings, url: str) -> bool:
-    """Return whether a token is stored for a URL, or for the stored URL if this one is empty."""
-    return bool(
-        _new_connection(
-            settings, "home-assistant", SetupRequest(url=url, bus=settings.me.buses[0])
-        ).token
-    )
+    """Return whether there is a token for a URL, or for the stored URL if this one is empty."""
+    request = SetupRequest(url=url, bus=settings.me.buses[0])
+    return bool(_new_connection(settings, "home-assistant", request).access_token)
 
 
 def connect_home_assistant(
@@ -82,19 +76,19 @@ def connect_home_assistant(
     connection = _new_connection(settings, "home-assistant", request)
     token = token.strip("\ufeff \t\r\n") or connection.token
     connection, bus = replace(connection, token=token), connection.bus
+    token = connection.access_token
     if not (token and token.isascii() and token.isprintable()):
-        raise InputError([Finding("the token", "is empty or damaged", "copy it again")])
+        notice = make_notice("ha_token_damaged", "The token is empty or damaged. Copy it again.")
+        raise InputError([as_finding(notice, "token")])
     with Client(connection) as client:
-        sources, states = dashboard_sources(client), client.all_states()
-        found = {k: s.capacity_kwh for k, s in sources.items() if k in NEW_NAMES}
+        survey = enable_confirmed(client, survey_home(client), connection.picks)
         listed = listed_devices(settings, bus)
-        new, warnings = unlisted_devices(settings, listed, found, request)
-        listed |= new
-        devices = apply_picks(_from_dashboard(sources, listed), listed, connection.picks, states)
+        new, warnings = unlisted_devices(settings, listed, survey.found_kinds(), request)
         previous = load_connection(settings)
         earlier = previous.devices if previous and previous.system == connection.system else {}
-        devices, restored = restore_numbers(devices, earlier.values(), states)
-        warnings += [*restored, *_sensor_warnings(devices, states)]
+        devices, remarks = link_devices(survey, listed | new, connection.picks, earlier.values())
+        warnings += remarks
+        outdoor = outdoor_entity(survey, connection.picks)
         power_max_kw = settings.deployment.member_power_max_kw
         history, gaps = fetch_history(client, bus, devices, power_max_kw, now_s)
         devices = {
@@ -102,17 +96,24 @@ def connect_home_assistant(
         }
         commanded = [name for name, device in devices.items() if device.actions]
         if request.is_controlling and not commanded:
-            advice = "pick the entities that command one; see `veilgrid help home-assistant`"
-            raise InputError([Finding("--control", "has no device to command", advice)])
+            notice = make_notice(
+                "ha_nothing_to_command",
+                "veilgrid has no device to command. Confirm one that was found, or pick the "
+                "entities that command one.",
+            )
+            raise InputError(
+                [as_finding(notice, "--control", "see `veilgrid help home-assistant`")]
+            )
         solar_kw = history.get(AVAILABLE_TABLE, {}).get(NEW_NAMES["pv"], {})
         add_devices(settings, bus, new, solar_kw, request.battery_wear)
         if any(history.values()):
             save_imported_history(settings, history)
-        connection = replace(connection, devices=devices)
+        connection = replace(connection, devices=devices, outdoor_entity=outdoor)
         warnings += gaps + _replace_connection(settings, connection)
         if request.is_controlling:
             guarded = _install_watchdogs(client, bus, {name: devices[name] for name in commanded})
             connection = replace(connection, devices=devices | guarded, is_controlling=True)
+            connection = with_new_test(connection)
             save_connection(settings, connection)
     hours = len(history.get(LOAD_TABLE, {}).get(bus, ()))
     return SetupResult(
@@ -133,8 +134,11 @@ def connect_evcc(settings: Settings, request: SetupRequest) -> SetupResult:
     connection = _new_connection(settings, "evcc", request)
     state = EvccClient(connection).state()
     if state.grid_kw is None:
-        advice = "configure one in evcc, or wait until evcc has started"
-        raise InputError([Finding(connection.name, "has no reading of a grid meter", advice)])
+        notice = make_notice(
+            "evcc_no_grid_meter",
+            "evcc has no reading of a grid meter. Configure one, or wait until evcc has started.",
+        )
+        raise InputError([as_finding(notice, connection.name)])
     found: dict[str, float | None] = {} if state.pv_kw is None else {"pv": None}
     found |= {"battery": state.capacity_kwh} if state.batteries else {}
     listed = listed_devices(settings, connection.bus)
@@ -142,25 +146,58 @@ def connect_evcc(settings: Settings, request: SetupRequest) -> SetupResult:
     listed |= new
     devices = {GRID: LinkedDevice(kind="grid")} | _loadpoints(listed, connection.picks, state)
     for name, own in listed.items():
-        if own.kind in found and _is_only_one(own.kind, listed):
+        if own.kind in found and is_only_one(own.kind, listed):
             has_modes = own.kind == "battery" and state.is_controllable
             devices[name] = LinkedDevice(kind=own.kind, interface="modes" if has_modes else "none")
             if own.kind == "battery" and not has_modes:
-                warnings.append(Finding(name, "is only read, because evcc cannot control it"))
+                notice = make_notice(
+                    "evcc_only_read",
+                    "{name} is only read, because evcc cannot control it.",
+                    name=name,
+                )
+                warnings.append(as_finding(notice, name))
         elif name not in devices:
             advice = f"pick {name}.loadpoint=NUMBER if it is a loadpoint; PV and batteries are sums"
-            warnings.append(Finding(name, "matches nothing in evcc", advice))
+            notice = make_notice("evcc_no_match", "{name} matches nothing in evcc.", name=name)
+            warnings.append(as_finding(notice, name, advice))
     if NEW_NAMES["pv"] in new:
-        problem = "is planned without generation until a day of readings has been recorded"
-        warnings.append(Finding(NEW_NAMES["pv"], problem))
+        notice = make_notice(
+            "solar_without_history",
+            "Your PV is planned without generation until a day of readings has been recorded.",
+        )
+        warnings.append(as_finding(notice, NEW_NAMES["pv"]))
     if unused := state.loadpoints.keys() - {device.loadpoint for device in devices.values()}:
         advice = "add a car on your page, or with `veilgrid member add-device` before this command"
         numbers = ", ".join(map(str, sorted(unused)))
-        warnings.append(Finding(f"loadpoint {numbers}", "counts as part of the load", advice))
+        notice = make_notice(
+            "evcc_unused_loadpoint",
+            "evcc's loadpoint {numbers} counts as part of the load until you add its device.",
+            numbers=numbers,
+        )
+        warnings.append(as_finding(notice, f"loadpoint {numbers}", advice))
     add_devices(settings, connection.bus, new, {}, request.battery_wear)
     connection = replace(connection, devices=devices, is_controlling=request.is_controlling)
+    if request.is_controlling:
+        connection = with_new_test(connection)
     warnings += _replace_connection(settings, connection)
     return SetupResult(connection=connection, added=tuple(new), warnings=tuple(warnings))
+
+
+def repeat_test(settings: Settings) -> Connection:
+    """Have the running connector test the commanded devices from the start.
+
+    Raises
+    ------
+    InputError
+        There is no connection, or it only observes.
+    """
+    connection = load_connection(settings)
+    if connection is None or not connection.is_controlling:
+        notice = make_notice("test_needs_control", "Devices are tested only if control is on.")
+        raise InputError([as_finding(notice, "the test", "connect with --control")])
+    connection = with_new_test(connection)
+    save_connection(settings, connection)
+    return connection
 
 
 def disconnect(settings: Settings) -> list[Finding]:
@@ -174,7 +211,10 @@ def _new_connection(settings: Settings, system: System, request: SetupRequest) -
     """Return an observing connection without devices, with what carries over from the last."""
     previous = load_connection(settings)
     previous = previous if previous and previous.system == system else None
-    url = parse_url(request.url or (previous.url if previous else ""), _EXAMPLE_URLS[system])
+    default_url = supervisor_url() if system == "home-assistant" else ""
+    url = parse_url(
+        request.url or (previous.url if previous else default_url), _EXAMPLE_URLS[system]
+    )
     return Connection(
         system=system,
         url=url,
@@ -223,47 +263,6 @@ def _install_watchdogs(
         raise
 
 
-def _is_only_one(kind: str, listed: Mapping[str, DeviceSettings]) -> bool:
-    return sum(device.kind == kind for device in listed.values()) == 1
-
-
-def _from_dashboard(
-    sources: Mapping[str, Source], listed: Mapping[str, DeviceSettings]
-) -> dict[str, LinkedDevice]:
-    """Give the dashboard's sensors of a kind to the device of that kind, if there is only one."""
-    devices = {GRID: LinkedDevice(kind="grid", sensors=sources.get("grid", Source()).sensors)}
-    for name, own in listed.items():
-        source = sources.get(own.kind) if _is_only_one(own.kind, listed) else None
-        sensors = source.sensors if source else {}
-        devices[name] = LinkedDevice(
-            kind=own.kind, sensors=sensors, kw_per_ampere=own.kw_per_ampere
-        )
-    return devices
-
-
-def _sensor_warnings(
-    devices: Mapping[str, LinkedDevice], states: Mapping[str, EntityState]
-) -> Iterator[Finding]:
-    """Yield what is missing or unavailable; raise ``InputError`` without a live grid sensor."""
-    for name, device in devices.items():
-        live, label = live_sensors(device), name or GRID_NAME
-        if name == GRID and not live.keys() & {"grid_kw", "import_kwh"}:
-            problem = "is not set up, or has no live sensor of the grid"
-            advice = (
-                "add your grid meter under Settings, Dashboards, Energy, or pick grid.power=SENSOR"
-            )
-            raise InputError([Finding("Home Assistant's Energy dashboard", problem, advice)])
-        if not live.keys() & {"grid_kw", "kw"}:
-            has_counters = any(key.endswith("_kwh") for key in live)
-            problem = "is read from its counters, which is slow" if has_counters else "is not read"
-            yield Finding(f"the power of {label}", problem, f"pick {label}.power=SENSOR")
-        if device.kind == "battery" and not live.keys() & {"soc_percent", "kwh"}:
-            yield Finding(f"the charge of {label}", "is not read", f"pick {label}.soc=SENSOR")
-        for key, terms in live.items():
-            if problem := read_sensor(key, terms, states)[1]:
-                yield Finding(label, problem)
-
-
 def _loadpoints(
     listed: Mapping[str, DeviceSettings], picks: tuple[str, ...], state: EvccState
 ) -> dict[str, LinkedDevice]:
@@ -272,7 +271,7 @@ def _loadpoints(
     numbers = {
         name: chargers[0]
         for name, own in listed.items()
-        if own.kind == "ev_charger" and _is_only_one(own.kind, listed)
+        if own.kind == "ev_charger" and is_only_one(own.kind, listed)
         if len(chargers) == 1 and not picks
     }
     consumers = [name for name, own in listed.items() if own.kind in ("ev_charger", "heat_pump")]

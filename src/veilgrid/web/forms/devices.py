@@ -12,35 +12,56 @@ from starlette.responses import RedirectResponse, Response
 
 from veilgrid.community.settings import Settings
 from veilgrid.community.state import CONNECTION
-from veilgrid.errors import VeilgridError
+from veilgrid.errors import Finding, VeilgridError
 from veilgrid.home.add_device import add_device
 from veilgrid.home.connectors import setup
-from veilgrid.home.connectors.connection import Connection, SetupResult, load_connection
-from veilgrid.home.connectors.home_assistant.client import Client, EntityState
-from veilgrid.home.connectors.home_assistant.picks import action_roles, choices, sensor_roles
-from veilgrid.home.connectors.home_assistant.sensors import dashboard_sources
+from veilgrid.home.connectors.abilities import load_results
+from veilgrid.home.connectors.connection import (
+    Connection,
+    LinkedDevice,
+    SetupResult,
+    load_connection,
+    supervisor_url,
+)
+from veilgrid.home.connectors.evcc import EvccClient
+from veilgrid.home.connectors.home_assistant.client import Client
+from veilgrid.home.connectors.home_assistant.picks import (
+    action_roles,
+    choices,
+    other_roles,
+    sensor_roles,
+)
+from veilgrid.home.connectors.home_assistant.survey import Survey, obstacle_of, survey_home
 from veilgrid.home.connectors.member_devices import (
     GRID_NAME,
+    NEW_NAMES,
     SetupRequest,
     choose_bus,
     listed_devices,
     split_pick,
 )
 from veilgrid.home.devices.readings import GRID
+from veilgrid.i18n.notices import NoticeFinding, make_notice
 from veilgrid.web.forms.fields import findings_of, number_of, text_of
 from veilgrid.web.rendering import home_of, host_state, render_page, state_of
 
 _PICK: Final = "pick:"
+_CAR: Final = "car"
+_POWER: Final = make_notice("field_power", "The power")
 _BATTERY_FIELDS: Final = {
-    "battery_kw": "The power",
-    "battery_kwh": "The capacity",
-    "battery_wear": "The wear",
+    "battery_kw": _POWER,
+    "battery_kwh": make_notice("field_capacity", "The capacity"),
+    "battery_wear": make_notice("field_wear", "The wear"),
 }
 _RATING_MAX: Final = 1e6
 _MAIN_ROLES: Final = {
     "battery": ("setpoint", "normal"),
     "ev_charger": ("power", "plugged", "energy", "setpoint", "on", "off", "normal"),
 }
+_ACTION_INPUTS: Final = 3
+"""A command may be a sequence of writes. Each time that the form is saved, it gains an input."""
+_SHOWN_AS_CHOICES: Final = ("ha_profile_found", "ha_profile_refused", "ha_profile_incomplete")
+_BATTERY_NOT_ADDED: Final = ("battery_needs_ratings", "battery_ratings_ignored")
 
 
 class RoleFields(NamedTuple):
@@ -59,6 +80,7 @@ class DeviceFields(NamedTuple):
     name: str
     kind: str
     roles: list[RoleFields]
+    linked: LinkedDevice
 
 
 def devices_step(request: Request, form: FormData) -> Response:
@@ -69,15 +91,30 @@ def devices_step(request: Request, form: FormData) -> Response:
     try:
         if action == "disconnect":
             return devices_page(request, warnings=setup.disconnect(_site(request)))
+        if action == "test":
+            setup.repeat_test(_site(request))
+            return devices_page(request)
         result = _connect(_site(request), form, state_of(request).clock())
     except VeilgridError as error:
         step = "connect" if action == "connect" else ""
         return devices_page(request, step, form, problems=findings_of(error), form_values=values)
+    warnings = [w for w in result.warnings if _code(w) not in _SHOWN_AS_CHOICES]
+    problems = [w for w in warnings if _code(w) in _BATTERY_NOT_ADDED]
+    if problems and _adds_battery(form):
+        return devices_page(request, "", form, problems=problems, form_values=values)
     if action == "finish":
         return RedirectResponse("member", 303)
-    # The page asks for a battery's ratings itself.
-    warnings = [w for w in result.warnings if "--battery" not in w.advice + w.where]
+    warnings = [warning for warning in warnings if warning not in problems]
     return devices_page(request, warnings=warnings, history_hours=result.history_hours)
+
+
+def _code(finding: Finding) -> str:
+    return finding.notice.code if isinstance(finding, NoticeFinding) else ""
+
+
+def _adds_battery(form: FormData) -> bool:
+    """Return whether the member has asked for it. The capacity and the wear are only suggested."""
+    return text_of(form, "action") == "battery" or bool(text_of(form, "battery_kw"))
 
 
 def devices_page(
@@ -100,6 +137,7 @@ def _render(request: Request, step: str, **context: Any) -> Response:
     defaults = {
         "step": step,
         "suggested_url": home_of(request).home_assistant_url,
+        "supervisor_url": supervisor_url(),
         "history_hours": 0,
     }
     return render_page(request, "member_devices.html.j2", None, status, **(defaults | context))
@@ -120,16 +158,10 @@ def _connect(settings: Settings, form: FormData, now_s: float) -> SetupResult:
         for name, label in _BATTERY_FIELDS.items()
         if text_of(form, name)
     }
-    # The form of the connection does not show earlier picks, so its empty fields remove none.
-    picks = [
-        f"{name.removeprefix(_PICK)}={str(value).strip()}"
-        for name, value in form.multi_items()
-        if name.startswith(_PICK) and (str(value).strip() or action != "connect")
-    ]
     request = SetupRequest(
         url=text_of(form, "url"),
         bus=bus,
-        picks=tuple(picks),
+        picks=_picks(form, _kinds(settings, bus)),
         is_controlling="control" in form,
         battery_kw=ratings.get("battery_kw"),
         battery_kwh=ratings.get("battery_kwh"),
@@ -141,64 +173,104 @@ def _connect(settings: Settings, form: FormData, now_s: float) -> SetupResult:
 
 
 def _car_cells(form: FormData, bus: str) -> dict[str, str]:
+    energy_label = make_notice("field_energy", "The energy")
     return {
-        "device": "car",
+        "device": _CAR,
         "bus": bus,
         "kind": "ev_charger",
-        "charge_max_kw": f"{number_of(form, 'car_kw', 'The power', _RATING_MAX):g}",
-        "energy_required_kwh": f"{number_of(form, 'car_kwh', 'The energy', 1000.0):g}",
+        "charge_max_kw": f"{number_of(form, 'car_kw', _POWER, _RATING_MAX):g}",
+        "energy_required_kwh": f"{number_of(form, 'car_kwh', energy_label, 1000.0):g}",
         "window_start": text_of(form, "arrival"),
         "window_end": text_of(form, "departure"),
     }
 
 
+def _picks(form: FormData, kinds: Mapping[str, str]) -> tuple[str, ...]:
+    """Return the picks of a form, without the commands of a device whose profile is chosen."""
+    action = text_of(form, "action")
+    picks = []
+    for field, entry in form.multi_items():
+        if not field.startswith(_PICK):
+            continue
+        name, role, value = split_pick(f"{field.removeprefix(_PICK)}={str(entry).strip()}")
+        if role in action_roles(kinds.get(name, "")) and text_of(form, f"{_PICK}{name}.profile"):
+            value = ""
+        if name == _CAR and name not in kinds:  # It is chosen in the form that would add the car.
+            value = ""
+        # The form of the connection does not show earlier picks, so its empty fields remove none.
+        if value or action != "connect":
+            picks.append(f"{name}.{role}={value}")
+    return tuple(picks)
+
+
 def _devices(settings: Settings, connection: Connection, form: FormData | None) -> dict[str, Any]:
-    """Return the devices with the inputs of their roles, and the entities to choose from."""
-    kinds = {name: own.kind for name, own in listed_devices(settings, connection.bus).items()}
-    states: Mapping[str, EntityState] = {}
-    has_battery, capacity_kwh = True, None
+    """Return the devices with the inputs of their roles, and what there is to choose from."""
+    kinds = _kinds(settings, connection.bus)
     if connection.system == "home-assistant":
         with Client(connection) as client:
-            battery, states = dashboard_sources(client).get("battery"), client.all_states()
-        has_battery, capacity_kwh = battery is not None, battery and battery.capacity_kwh
+            survey = survey_home(client)
+        found = survey.found_kinds()
+    else:
+        survey = Survey()
+        state = EvccClient(connection).state()
+        found = {"battery": state.capacity_kwh} if state.batteries else {}
     picks: dict[str, list[str]] = {}
     for device, role, value in map(split_pick, connection.picks):
         picks.setdefault(f"{_PICK}{device}.{role}", []).append(value)
     if form is not None:
         picks |= {name: [str(v) for v in form.getlist(name) if v] for name in form}
-    devices = [
-        DeviceFields(name, kind, _roles(connection, name, kind, picks) if states else [])
-        for name, kind in ({GRID_NAME: "grid"} | kinds).items()
-    ]
+    devices = []
+    for name, kind in ({GRID_NAME: "grid"} | kinds).items():
+        linked = connection.devices.get(GRID if name == GRID_NAME else name)
+        linked = linked or LinkedDevice(kind=kind)
+        roles = _roles(linked, name, picks) if survey.states else []
+        devices.append(DeviceFields(name, kind, roles, linked))
+    keys = {fields.choices for device in devices for fields in device.roles}
     return {
         "connection": connection,
         "devices": devices,
-        "choices": {
-            key: choices(key, states) for key in {r.choices for d in devices for r in d.roles}
-        },
-        "needs_battery": has_battery and "battery" not in kinds.values(),
-        "capacity_kwh": capacity_kwh,
+        "choices": {key: _choices(key, survey) for key in keys},
+        "detected": [(device, obstacle_of(device)) for device in survey.detected],
+        "picks": picks,
+        "results": load_results(settings, connection),
+        "has_battery": "battery" in kinds.values(),
+        "found_battery": "battery" in found,
+        "battery_name": NEW_NAMES["battery"],
+        "capacity_kwh": found.get("battery"),
         "has_car": "ev_charger" in kinds.values(),
     }
 
 
-def _roles(
-    connection: Connection, name: str, kind: str, picks: Mapping[str, list[str]]
-) -> list[RoleFields]:
-    linked, keys = connection.devices.get(GRID if name == GRID_NAME else name), sensor_roles(kind)
+def _kinds(settings: Settings, bus: str) -> dict[str, str]:
+    return {name: own.kind for name, own in listed_devices(settings, bus).items()}
+
+
+def _choices(key: str, survey: Survey) -> list[str]:
+    if key == "meter":
+        return list(survey.dashboard.consumers)
+    if key == "outdoor":
+        weather = [entity for entity in survey.states if entity.startswith("weather.")]
+        return weather + choices("temperature_c", survey.states)
+    return choices(key, survey.states)
+
+
+def _roles(linked: LinkedDevice, name: str, picks: Mapping[str, list[str]]) -> list[RoleFields]:
+    kind = linked.kind
+    keys = {role: role for role in other_roles(kind) if role != "profile"} | sensor_roles(kind)
     fields = []
     for role in (*keys, *sorted(action_roles(kind), key=lambda role: role == "normal")):
         own = picks.get(f"{_PICK}{name}.{role}", [])
-        terms = linked.sensors.get(keys.get(role, ""), ()) if linked and not own else ()
+        terms = () if own else linked.sensors.get(keys.get(role, ""), ())
         is_missing = role in ("power", "soc") and not terms
-        count = max(len(own), 2 if role in ("setpoint", "normal") else 1)
+        is_usual = role in _MAIN_ROLES.get(kind, ()) or role == "meter"
+        count = max(len(own), 1) if role in keys else max(len(own) + 1, _ACTION_INPUTS)
         fields.append(
             RoleFields(
                 role,
                 own + [""] * (count - len(own)),
                 ", ".join(term.entity for term in terms),
                 keys.get(role, "action"),
-                bool(own) or is_missing or role in _MAIN_ROLES.get(kind, ()),
+                bool(own) or is_missing or (is_usual and not linked.profile),
             )
         )
     return fields

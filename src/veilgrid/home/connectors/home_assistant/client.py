@@ -4,9 +4,10 @@ import contextlib
 import itertools
 import json
 import logging
+import math
 import socket
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Self
 from urllib.parse import urlsplit
@@ -14,10 +15,12 @@ from urllib.parse import urlsplit
 from veilgrid.errors import HandshakeFailed, SetupError, TransportError
 from veilgrid.feeds.http_client import ErrorResponse, connection_problem, fetch
 from veilgrid.home.connectors.connection import Connection
+from veilgrid.i18n.notices import Notice, make_notice
 
-_LOGIN_ADVICE: Final = (
+_LOGIN_ADVICE: Final = make_notice(
+    "ha_login_advice",
     "In Home Assistant, open your profile, then Security, and create a long-lived access token. "
-    "Enter it on your page, or run `veilgrid connect home-assistant DIR --new-token`."
+    "Then connect again with that one.",
 )
 _CONNECT_TIMEOUT_S, _CALL_TIMEOUT_S = 10.0, 30.0
 _MESSAGE_MAX: Final = 1 << 26
@@ -28,7 +31,7 @@ _SILENT_LOG: Final = logging.Logger("websockets", logging.CRITICAL + 1)
 class CallFailed(TransportError):
     """Home Assistant has rejected a request, with a ``code`` such as ``not_found``."""
 
-    def __init__(self, code: str, message: str) -> None:
+    def __init__(self, code: str, message: Notice | str) -> None:
         super().__init__(message)
         self.code = code
 
@@ -44,6 +47,15 @@ class EntityState:
     def unit(self) -> str:
         """The unit of measurement; empty if there is none."""
         return str(self.attributes.get("unit_of_measurement") or "")
+
+    @property
+    def number(self) -> float | None:
+        """The state as a finite number, if it is one."""
+        try:
+            value = float(self.state)
+        except ValueError:
+            return None
+        return value if math.isfinite(value) else None
 
 
 class Client:
@@ -121,15 +133,32 @@ class Client:
                 return reply.get("result")
             code = str(reply["error"]["code"])
             reason = str(reply["error"].get("message") or code)[:200].rstrip(".")
+        name = self._connection.name
         if code == "unauthorized":
-            reason = f"the token's user is not an administrator. {_LOGIN_ADVICE.rstrip('.')}"
-        raise CallFailed(code, f"{self._connection.name} rejects {command}: {reason}.")
+            notice = make_notice(
+                "ha_not_administrator",
+                "{system} rejects a request, because the token's user is not an administrator. "
+                "{advice}",
+                system=name,
+                advice=_LOGIN_ADVICE,
+            )
+        else:
+            notice = make_notice(
+                "ha_call_rejected",
+                "{system} rejects {command}: {reason}.",
+                system=name,
+                command=command,
+                reason=reason,
+            )
+        raise CallFailed(code, notice)
 
-    def call_service(self, service: str, entity: str, **data: object) -> None:
-        """Run an action, such as ``number.set_value``, on an entity."""
+    def call_service(
+        self, service: str, target: Mapping[str, str], data: Mapping[str, object]
+    ) -> None:
+        """Run an action, such as ``number.set_value``."""
         domain, _, name = service.partition(".")
-        target = {"entity_id": entity}
-        self.call("call_service", domain=domain, service=name, target=target, service_data=data)
+        fields = {"service_data": data} | ({"target": target} if target else {})
+        self.call("call_service", domain=domain, service=name, **fields)
 
     def all_states(self) -> dict[str, EntityState]:
         """Return the present state of every entity."""
@@ -148,7 +177,8 @@ class Client:
     def configure_automation(self, identifier: str, automation: object | None) -> None:
         """Create or replace an automation, or delete it if it is None."""
         url = f"{self._connection.url}/api/config/automation/config/{identifier}"
-        token, is_deleted = self._connection.token, automation is None
+        token = self._connection.access_token
+        is_deleted = automation is None
         try:
             fetch(
                 url,
@@ -166,10 +196,19 @@ class Client:
     def _log_in(self) -> None:
         if (self._receive(_CONNECT_TIMEOUT_S) or {}).get("type") != "auth_required":
             raise ValueError("no login is asked for")
-        self._socket.send(json.dumps({"type": "auth", "access_token": self._connection.token}))
+        self._socket.send(
+            json.dumps({"type": "auth", "access_token": self._connection.access_token})
+        )
         answer = (self._receive(_CALL_TIMEOUT_S) or {}).get("type")
         if answer == "auth_invalid":
-            raise HandshakeFailed(f"{self._connection.name} rejects the token. {_LOGIN_ADVICE}")
+            raise HandshakeFailed(
+                make_notice(
+                    "ha_token_rejected",
+                    "{system} rejects the token. {advice}",
+                    system=self._connection.name,
+                    advice=_LOGIN_ADVICE,
+                )
+            )
         if answer != "auth_ok":
             raise TimeoutError("the login timed out")
 
@@ -212,6 +251,12 @@ class Client:
         else:
             return
         raise TransportError(
-            f"{self._connection.name} {problem}. Check that Home Assistant runs, and that this is "
-            "its address without the path of a page, such as http://homeassistant.local:8123."
+            make_notice(
+                "ha_unreachable",
+                "{system} {problem}. Check that Home Assistant runs, and that this is the address "
+                "at which your browser opens it, without the path of a page. Newer installations "
+                "use http://homeassistant.local, and older ones http://homeassistant.local:8123.",
+                system=self._connection.name,
+                problem=problem,
+            )
         )

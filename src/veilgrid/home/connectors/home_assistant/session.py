@@ -8,13 +8,16 @@ from veilgrid.errors import TransportError
 from veilgrid.home.connectors.connection import Connection, LinkedDevice
 from veilgrid.home.connectors.feed import COUNTER_KEYS
 from veilgrid.home.connectors.home_assistant.actions import (
-    TRIGGERS,
+    NUMBERS,
     action_problem,
-    calls_for,
-    carry_out,
+    checked_actions,
+    is_available,
+    number_in_range,
+    steps_for,
+    unmet_actions,
 )
 from veilgrid.home.connectors.home_assistant.client import CallFailed, Client
-from veilgrid.home.connectors.home_assistant.restoring import unrestored_numbers
+from veilgrid.home.connectors.home_assistant.restoring import signed_setpoints, unrestored_numbers
 from veilgrid.home.connectors.home_assistant.sensors import live_sensors, read_sensor
 from veilgrid.home.connectors.home_assistant.watchdog import (
     LEASE_MAX,
@@ -22,10 +25,15 @@ from veilgrid.home.connectors.home_assistant.watchdog import (
     lease_value,
     set_lease,
 )
-from veilgrid.home.connectors.session import NORMAL, Order, Weather
+from veilgrid.home.connectors.home_assistant.weather import read_weather
+from veilgrid.home.connectors.home_assistant.writer import Writer
+from veilgrid.home.connectors.session import NORMAL, Change, Order, Weather
+from veilgrid.i18n.notices import Notice, make_notice, notice_of
 
 GRACE_S: Final = 30.0
 """A sensor may be unavailable for this long without a warning or an end of control."""
+WAIT_S: Final = 90.0
+"""A command waits this long for an entity that an earlier action makes available."""
 REFUSAL_S: Final = 600.0
 """A device gets no commands for this long after Home Assistant has failed to carry one out."""
 
@@ -34,25 +42,26 @@ class HomeAssistantSession:
     """A `Session` with Home Assistant. A device is commanded only while its watchdog is on."""
 
     def __init__(self, connection: Connection) -> None:
-        self._devices = connection.devices
-        self._commanded = {name: device for name, device in self._devices.items() if device.lease}
+        self._connection = connection
         self._sensors = {
             (name, key): terms
-            for name, device in self._devices.items()
+            for name, device in connection.devices.items()
             for key, terms in live_sensors(device).items()
         }
-        self.problems, self.reachable = list[str](), set[str]()
+        self.problems: list[Notice | str] = []
+        self.reachable: set[str] = set()
         self._read_s: dict[tuple[str, str], float] = {}
-        self._written: dict[str, Order] = {}
-        self._renewed_s: dict[str, float] = {}
-        self._refusals: dict[str, tuple[float, str]] = {}
+        commanded = {name: own for name, own in connection.devices.items() if own.lease}
         entities = {term.entity for terms in self._sensors.values() for term in terms}
-        for device in self._commanded.values():
-            entities |= {action.entity for own in device.actions.values() for action in own}
+        entities |= {connection.outdoor_entity}
+        for device in commanded.values():
+            actions = [action for own in device.actions.values() for action in own]
+            entities |= {name for action in actions for name in (action.entity, action.reference)}
             entities |= {device.lease, device.watchdog}
         self._client = Client(connection)
+        self._controls = {n: _DeviceControl(self._client, n, own) for n, own in commanded.items()}
         try:
-            self._client.subscribe(entities)
+            self._client.subscribe(entities - {""})
         except TransportError:
             self.close()
             raise
@@ -60,129 +69,236 @@ class HomeAssistantSession:
     def read(self, now_s: float) -> dict[tuple[str, str], float]:
         """Return the values that are available, by device and key, and update the attributes."""
         self._client.refresh()
-        values, problems, blind = {}, [], set()
+        values = {}
+        problems: list[Notice | str] = []
+        blind = set()
         for (name, key), terms in self._sensors.items():
-            value, problem = read_sensor(key, terms, self._client.states)
-            if value is not None:
-                values[name, key], self._read_s[name, key] = value, now_s
+            value = read_sensor(key, terms, self._client.states)
+            if not isinstance(value, Notice):
+                values[name, key] = value
+                self._read_s[name, key] = now_s
             elif now_s - self._read_s.get((name, key), -math.inf) > GRACE_S:
-                is_solar = self._devices[name].kind == "pv"
-                problems.append(problem + " Some inverters sleep at night." * is_solar)
-                blind |= set() if key in COUNTER_KEYS else {name}
+                problems.append(value)
+                if key not in COUNTER_KEYS:
+                    blind.add(name)
         reachable = set()
-        for name, device in self._commanded.items():
-            if obstacle := next(self._obstacles(name, device, now_s), ""):
-                problems.append(f"{name} is not commanded, because {obstacle}")
+        for name, control in self._controls.items():
+            if obstacle := next(control.obstacles(now_s), None):
+                problems.append(
+                    make_notice(
+                        "ha_not_commanded",
+                        "{name} is not commanded. {reason}",
+                        name=name,
+                        reason=obstacle,
+                    )
+                )
             elif name not in blind:
                 reachable.add(name)
             problems += [  # Only a connection that an earlier release has stored has any.
-                f"{entity} keeps its last command when {name} returns to its own control, and may "
-                "limit it. Pause control, set it as you want it then, and repeat the setup."
-                for entity in unrestored_numbers(device)
+                make_notice(
+                    "ha_number_not_restored",
+                    "{entity} keeps its last command when {name} returns to its own control, and "
+                    "may limit it. Pause control, set it as you want it then, and repeat the "
+                    "setup.",
+                    entity=entity,
+                    name=name,
+                )
+                for entity in unrestored_numbers(self._connection.devices[name])
             ]
-        self.problems, self.reachable = list(dict.fromkeys(problems)), reachable
+        self.problems = list(dict.fromkeys(problems))
+        self.reachable = reachable
         return values
 
-    def command(self, orders: Mapping[str, Order], now_s: float) -> list[tuple[str, str, bool]]:
+    def command(self, orders: Mapping[str, Order], now_s: float) -> list[Change]:
         """Keep these orders in force and all other devices under their own control."""
-        changes = []
-        for name, device in self._commanded.items():
+        changes: list[Change] = []
+        for name, control in self._controls.items():
             order = orders.get(name, NORMAL)
-            try:
-                if (
-                    self._release(name, device)
-                    if order == NORMAL
-                    else self._hold(name, order, now_s)
-                ):
-                    changes.append((name, str(order), True))
-            except CallFailed as error:
-                self._refusals[name] = now_s, str(error)
-                if order == NORMAL:  # The lease runs out, and the watchdog tries in turn.
-                    self._written[name] = NORMAL
+            if control.keep(order, now_s):
+                changes.append((name, order.notice, True))
         return changes
 
     def renew(self, name: str, now_s: float) -> None:
         """Write a device's present order again, even if its entities show it."""
-        order = self._written.get(name, NORMAL)
-        try:
-            for call in calls_for(self._commanded[name], order, self._client.states):
-                self._client.call_service(call.service, call.entity, **call.data)
-        except CallFailed as error:
-            self._refusals[name] = now_s, str(error)
+        self._controls[name].renew(now_s)
 
     def settings(self, name: str) -> dict[str, str]:
         """Return the states, by entity, that a release must leave as they were before."""
-        device, states = self._commanded[name], self._client.states
-        entities = [action.entity for action in device.actions["normal"]]
-        return {
-            entity: f"{states[entity].state} {states[entity].unit}".strip()
-            for entity in (*entities, *unrestored_numbers(device))
-            if entity in states and states[entity].state != "unavailable"
-            if entity.partition(".")[0] not in TRIGGERS
-        }
+        device = self._connection.devices[name]
+        states = self._client.states
+        setpoints = signed_setpoints(device)
+        entities = unrestored_numbers(device) + [
+            action.entity
+            for action in checked_actions(device)
+            if action.is_restored or action.entity not in setpoints
+        ]
+        settings = {}
+        for entity in entities:
+            if not is_available(entity, states) or states[entity].state == "unknown":
+                continue
+            is_number = entity.partition(".")[0] in NUMBERS
+            value = number_in_range(states[entity]) if is_number else None
+            text = states[entity].state if value is None else f"{value:g} {states[entity].unit}"
+            settings[entity] = text.strip()
+        return settings
 
     def weather(self) -> Weather:
-        """Return what Home Assistant knows of the weather."""
-        return Weather()
+        """Return the Energy dashboard's solar forecast, and the outdoor temperature."""
+        return read_weather(self._client, self._connection.outdoor_entity)
 
     def close(self) -> None:
         """End the connection."""
         self._client.close()
 
-    def _hold(self, name: str, order: Order, now_s: float) -> bool:
-        """Renew the lease and then write the order, so that no command is ever unguarded."""
-        device, states = self._commanded[name], self._client.states
-        lease, written = lease_value(device, states) or 0.0, self._written.get(name, NORMAL)
-        if not lease or abs(now_s - self._renewed_s.get(name, -math.inf)) >= RENEWAL_S:
-            set_lease(self._client, device, lease % LEASE_MAX + 1)
-            self._renewed_s[name] = now_s
-        if lease and order.is_like(written):
-            return False
-        if any(self._entity_problems(device, *device.actions)):
-            return False  # An entity has changed since it was read; `read` reports that.
-        self._written[name] = Order("incomplete")
-        carry_out(self._client, device, order, states)
-        self._written[name] = order
-        return True
 
-    def _release(self, name: str, device: LinkedDevice) -> bool:
-        """End a command of this session, or one that an earlier session has left in force."""
-        lease, written = lease_value(device, self._client.states), self._written.get(name)
-        is_in_force = bool(lease and lease > 0.0) if written is None else written != NORMAL
-        if not is_in_force or any(self._entity_problems(device, "normal")):
-            return False
-        self._client.refresh()  # A setup may have released it already.
-        carry_out(self._client, device, NORMAL, self._client.states)
-        self._written[name] = NORMAL
-        if lease is not None and lease > 0.0:
-            set_lease(self._client, device, 0)
-        return True
+class _DeviceControl:
+    """The order of one device, and the lease that guards it.
 
-    def _obstacles(self, name: str, device: LinkedDevice, now_s: float) -> Iterator[str]:
+    The lease is renewed before the first write, and it ends only when the entities show a release.
+    Whatever goes wrong in between is left to the watchdog.
+    """
+
+    def __init__(self, client: Client, name: str, device: LinkedDevice) -> None:
+        self._client = client
+        self._name = name
+        self._device = device
+        self._writer = Writer(client, device)
+        self._order: Order | None = None
+        self._is_complete = False
+        self._is_reported = False
+        self._has_failed = False
+        self._started_s = 0.0
+        self._leased_s = -math.inf
+        self._refused_s = -math.inf
+        self._refusal: Notice | str = ""
+
+    def keep(self, order: Order, now_s: float) -> bool:
+        """Bring an order into force; return whether it has just been written completely."""
+        try:
+            if order == NORMAL:
+                self._release(now_s)
+            else:
+                self._hold(order, now_s)
+        except CallFailed as error:
+            self._refuse(notice_of(error), now_s)
+            return False
+        is_news = self._is_complete and not self._is_reported
+        self._is_reported |= is_news
+        return is_news
+
+    def renew(self, now_s: float) -> None:
+        """Write the order again. A device that has repeated actions needs only those."""
+        if (order := self._order) is None or any(self.obstacles(now_s)):
+            return
+        if order != NORMAL and not self._lease:  # The next `keep` takes a lease, and writes.
+            return
+        has_repeats = any(action.is_repeated for action, _ in steps_for(self._device, order))
+        self._writer.start(order, is_forced=order == NORMAL or not has_repeats)
+        self._is_complete = False
+        self._started_s = now_s
+        try:
+            self._advance(now_s)
+        except CallFailed as error:
+            self._refuse(notice_of(error), now_s)
+
+    def obstacles(self, now_s: float) -> Iterator[Notice]:
+        """Yield why the device cannot be commanded now."""
+        device = self._device
         states = self._client.states
         watchdog = states[device.watchdog].state if device.watchdog in states else ""
         if watchdog == "off":
-            yield f"its watchdog is off. Turn {device.watchdog} on in Home Assistant."
-        if watchdog != "on" or lease_value(device, states) is None:
-            yield (
-                f"{device.watchdog} or {device.lease} is missing. Unless Home Assistant is "
-                "starting, finish “Set up devices” on your page again, or run `veilgrid connect "
-                "home-assistant DIR --control`."
+            yield make_notice(
+                "ha_watchdog_off",
+                "Its watchdog is off. Turn {watchdog} on in Home Assistant.",
+                watchdog=device.watchdog,
             )
-        for problem in self._entity_problems(device, *device.actions):
-            yield f"{problem}. Check it in Home Assistant, or pick another entity."
-        refused_s, reason = self._refusals.get(name, (-math.inf, ""))
-        if abs(now_s - refused_s) < REFUSAL_S:
-            yield f"{reason} Check the device in Home Assistant; it is tried again in ten minutes."
-        if (lease_value(device, states) or 0.0) < 0.0:
-            yield "its watchdog is still returning it to its own control. Check it if this lasts."
+        if watchdog != "on" or self._lease is None:
+            yield make_notice(
+                "ha_watchdog_missing",
+                "{watchdog} or {lease} is missing. Unless Home Assistant is starting, confirm your "
+                "devices again.",
+                watchdog=device.watchdog,
+                lease=device.lease,
+            )
+        yield from self._action_problems()
+        if abs(now_s - self._refused_s) < REFUSAL_S:
+            yield make_notice(
+                "ha_command_refused",
+                "{reason} Check the device in Home Assistant; it is tried again in ten minutes.",
+                reason=self._refusal,
+            )
+        if (self._lease or 0.0) < 0.0:
+            yield make_notice(
+                "ha_watchdog_busy",
+                "Its watchdog is still returning it to its own control. Check it if this lasts.",
+            )
+        for action in unmet_actions(device, states) if self._lease == 0.0 else ():
+            if action.is_restored and states[action.entity].state != "unknown":
+                yield make_notice(
+                    "ha_own_value_changed",
+                    "{entity} has been changed, and veilgrid would set it back to {value}. Confirm "
+                    "your devices again to keep the new value.",
+                    entity=action.entity,
+                    value=action.value.removesuffix(".0"),
+                )
 
-    def _entity_problems(self, device: LinkedDevice, *roles: str) -> Iterator[str]:
-        for action in (action for role in roles for action in device.actions[role]):
-            state = self._client.states.get(action.entity)
-            if (
-                problem := "does not exist"
-                if state is None
-                else action_problem(device, action, state)
-            ):
-                yield f"{action.entity} {problem}"
+    @property
+    def _lease(self) -> float | None:
+        return lease_value(self._device, self._client.states)
+
+    def _hold(self, order: Order, now_s: float) -> None:
+        lease = self._lease or 0.0
+        if not lease or abs(now_s - self._leased_s) >= RENEWAL_S:
+            set_lease(self._client, self._device, lease % LEASE_MAX + 1)
+            self._leased_s = now_s
+        if not lease or self._order is None or not order.is_like(self._order):
+            self._start(order, now_s)
+        if not any(self._action_problems()):  # Otherwise the next `read` reports it.
+            self._advance(now_s)
+
+    def _release(self, now_s: float) -> None:
+        """End a command of this session, or one that an earlier session has left in force."""
+        is_leased = (self._lease or 0.0) > 0.0
+        if self._order is None and not is_leased:
+            return
+        if self._order != NORMAL:
+            self._client.refresh()  # A setup may have released it already.
+            if not self._lease:
+                self._writer.forget()
+            self._start(NORMAL, now_s)
+        elif self._has_failed or not is_leased:  # What is still open is left to the watchdog.
+            return
+        self._is_complete = not self._writer.advance()
+        is_shown = self._is_complete and not unmet_actions(self._device, self._client.states)
+        if is_shown and (self._lease or 0.0) > 0.0:
+            set_lease(self._client, self._device, 0)
+
+    def _start(self, order: Order, now_s: float) -> None:
+        self._writer.start(order)
+        self._order = order
+        self._is_complete = False
+        self._is_reported = False
+        self._has_failed = False
+        self._started_s = now_s
+
+    def _advance(self, now_s: float) -> None:
+        awaited = self._writer.advance()
+        self._is_complete = not awaited
+        if awaited and now_s - self._started_s >= WAIT_S:
+            notice = make_notice(
+                "ha_entity_not_enabled",
+                "{entity} has stayed unavailable, so the integration may be read-only.",
+                entity=awaited,
+            )
+            self._refuse(notice, now_s)
+
+    def _refuse(self, reason: Notice | str, now_s: float) -> None:
+        self._has_failed = True
+        self._refusal = reason
+        self._refused_s = now_s
+
+    def _action_problems(self) -> Iterator[Notice]:
+        for actions in self._device.actions.values():
+            for action in actions:
+                if problem := action_problem(self._device, action, self._client.states):
+                    yield problem

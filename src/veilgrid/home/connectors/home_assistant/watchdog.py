@@ -14,10 +14,18 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from veilgrid.errors import SetupError
-from veilgrid.home.connectors.connection import LinkedDevice
-from veilgrid.home.connectors.home_assistant.actions import ServiceCall, carry_out, fixed_call
+from veilgrid.home.connectors.connection import Action, LinkedDevice
+from veilgrid.home.connectors.home_assistant.actions import (
+    NUMBER_TOLERANCE,
+    NUMBERS,
+    ServiceCall,
+    checked_actions,
+    fixed_call,
+)
 from veilgrid.home.connectors.home_assistant.client import CallFailed, Client, EntityState
+from veilgrid.home.connectors.home_assistant.writer import Writer
 from veilgrid.home.connectors.session import NORMAL
+from veilgrid.i18n.notices import make_notice
 
 RENEWAL_S: Final = 45.0
 EXPIRY_S: Final = 180
@@ -26,6 +34,8 @@ LEASE_MAX: Final = 1000
 LOAD_TIMEOUT_S = 15.0
 """How long Home Assistant may take to load a new helper or automation."""
 _RETRY_S: Final = 100
+_SETTLING_S: Final = 12
+"""An integration may delay its poll after a write by 10 s."""
 
 
 def lease_value(device: LinkedDevice, states: Mapping[str, EntityState]) -> float | None:
@@ -38,7 +48,7 @@ def lease_value(device: LinkedDevice, states: Mapping[str, EntityState]) -> floa
 
 def set_lease(client: Client, device: LinkedDevice, value: float) -> None:
     """Renew a lease with a new positive value, or end it with 0."""
-    client.call_service("input_number.set_value", device.lease, value=value)
+    client.call_service("input_number.set_value", {"entity_id": device.lease}, {"value": value})
 
 
 def automation_for(name: str, device: LinkedDevice) -> dict[str, Any]:
@@ -47,7 +57,7 @@ def automation_for(name: str, device: LinkedDevice) -> dict[str, Any]:
     It also runs when Home Assistant starts, which after a crash may restore an outdated lease. It
     tries again until the device's entities show their normal values.
     """
-    lease, calls = device.lease, [fixed_call(action) for action in device.actions["normal"]]
+    lease = device.lease
 
     def set_lease_to(value: int) -> dict[str, Any]:
         return _step(ServiceCall("input_number.set_value", lease, {"value": value}, None))
@@ -59,13 +69,8 @@ def automation_for(name: str, device: LinkedDevice) -> dict[str, Any]:
         f"{{{{ trigger.id == 'start' or (lease > 0 and age > {EXPIRY_S}) "
         f"or (lease < 0 and rest > {_RETRY_S}) }}}}"
     )
-    writes = [
-        {
-            "if": [{"not": [_is_done(call)]}] if call.state is not None else [_is_available(call)],
-            "then": [_step(call) | {"continue_on_error": True}],
-        }
-        for call in calls
-    ]
+    writes = [step for action in device.actions["normal"] for step in _write_steps(action)]
+    results = [_is_done_or_absent(action) for action in checked_actions(device)]
     return {
         "alias": f"veilgrid watchdog {name}",
         "description": f"Returns {name} to its own control if veilgrid stops. Do not turn it off.",
@@ -79,25 +84,51 @@ def automation_for(name: str, device: LinkedDevice) -> dict[str, Any]:
         "actions": [
             set_lease_to(-1),
             *writes,
-            {"delay": 2},
-            {"if": [_is_done(call) for call in calls], "then": [set_lease_to(0)]},
+            {"delay": _SETTLING_S},
+            {"if": results, "then": [set_lease_to(0)]},
         ],
     }
 
 
+def _write_steps(action: Action) -> list[dict[str, Any]]:
+    """Return the steps that carry out an action.
+
+    A mode that cannot be set ends the attempt, so that no forced mode gets the full limits back.
+    """
+    call = fixed_call(action)
+    is_essential = action.domain not in NUMBERS and not action.is_unchecked
+    conditions = [_is_available(call)]
+    if call.state is not None and not action.is_repeated:
+        conditions.append({"not": [_is_done(call)]})
+    write = {"if": conditions, "then": [_step(call) | {"continue_on_error": not is_essential}]}
+    if is_essential and not action.is_conditional:
+        return [{"if": [_is_unavailable(call)], "then": [{"stop": "unavailable"}]}, write]
+    return [write]
+
+
 def _step(call: ServiceCall) -> dict[str, Any]:
-    return {"action": call.service, "target": {"entity_id": call.entity}, "data": call.data}
+    target = {"target": call.target} if call.target else {}
+    return {"action": call.service, **target, "data": call.data}
+
+
+def _is_unavailable(call: ServiceCall) -> dict[str, Any]:
+    return {"condition": "state", "entity_id": call.entity, "state": "unavailable"}
 
 
 def _is_available(call: ServiceCall) -> dict[str, Any]:
-    return {"not": [{"condition": "state", "entity_id": call.entity, "state": "unavailable"}]}
+    return {"not": [_is_unavailable(call)]}
+
+
+def _is_done_or_absent(action: Action) -> dict[str, Any]:
+    call = fixed_call(action)
+    if action.is_conditional:
+        return {"or": [_is_unavailable(call), _is_done(call)]}
+    return _is_done(call)
 
 
 def _is_done(call: ServiceCall) -> dict[str, Any]:
-    if call.state is None:
-        return _is_available(call)
     if isinstance(call.state, float):
-        limits = {"above": call.state - 1e-3, "below": call.state + 1e-3}
+        limits = {"above": call.state - NUMBER_TOLERANCE, "below": call.state + NUMBER_TOLERANCE}
         return {"condition": "numeric_state", "entity_id": call.entity, **limits}
     return {"condition": "state", "entity_id": call.entity, "state": call.state}
 
@@ -122,11 +153,15 @@ def install_watchdog(client: Client, bus: str, name: str, device: LinkedDevice) 
         watchdog = _await_entity(client, "automation", lambda own: own.get("id") == identifier)
     if not watchdog:
         raise SetupError(
-            f"Home Assistant does not load the watchdog of {name}, so the connector only observes. "
-            "Put the line `automation: !include automations.yaml` into its configuration.yaml, "
-            "restart it, and repeat this command."
+            make_notice(
+                "ha_watchdog_not_loaded",
+                "Home Assistant does not load the watchdog of {name}, so veilgrid only observes. "
+                "Put the line `automation: !include automations.yaml` into its configuration.yaml, "
+                "restart it, and try again.",
+                name=name,
+            )
         )
-    client.call_service("automation.turn_on", watchdog)
+    client.call_service("automation.turn_on", {"entity_id": watchdog}, {})
     return replace(device, watchdog=watchdog)
 
 
@@ -140,10 +175,11 @@ def remove_watchdog(client: Client, bus: str, name: str, device: LinkedDevice) -
     """
     states = client.all_states()
     if lease_value(device, states):
-        for action in device.actions["normal"]:
-            if states.get(action.entity, EntityState("unavailable")).state == "unavailable":
-                raise CallFailed("unavailable", f"{action.entity} is unavailable.")
-        carry_out(client, device, NORMAL, states)
+        client.states = states
+        writer = Writer(client, device)
+        writer.start(NORMAL, is_forced=True)  # The entities may not show the last command yet.
+        if awaited := writer.advance():
+            raise CallFailed("unavailable", f"{awaited} is unavailable.")
     with contextlib.suppress(CallFailed):  # The member may have deleted it.
         client.configure_automation(_automation_id(bus, name), None)
     for item in client.call("input_number/list"):
