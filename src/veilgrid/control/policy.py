@@ -157,7 +157,8 @@ def make_policy(
     sites = np.divide(sums[2], own[2], out=np.ones_like(own[2]), where=own[2] > 0.0)
     scale = np.maximum(sites, 1.0) ** np.where(model.baseline < model.load_p, 1.0, 0.5)
     # The capacity that comes and goes is that of cars, whose charging can yield to a limit.
-    inflexible = sums[0] - (sums[2] - sums[2].min()) / CAPACITY_HOURS_MAX
+    stationary = sums[2].min()
+    inflexible = sums[0] - (sums[2] - stationary) / CAPACITY_HOURS_MAX
     outlook = _Outlook(
         site=own[0],
         site_errors=deviations,
@@ -173,7 +174,9 @@ def make_policy(
     values, persistence = [], _persistence(deviations)
     for store in model.stores:
         capacity = _capacity(model, store, hours)
-        share = capacity / np.maximum(np.maximum(sums[2], capacity), 1e-300)
+        # The expected demand holds the cars' plans, so what is left of it falls to the batteries.
+        total = stationary if is_battery(store) else sums[2]
+        share = capacity / np.maximum(np.maximum(total, capacity), 1e-300)
         power_min, power_max = _power_range(model, store, plan)
         levels = _viable_levels(store, power_min, power_max)
         planned = _planned_power(store, base_plan)
