@@ -10,6 +10,7 @@ from click.testing import CliRunner
 from tests.support.recorded_days import add_devices, community_tables, write_community
 from veilgrid import open_scenario
 from veilgrid.cli import cli
+from veilgrid.errors import InputError
 from veilgrid.forecast.export import forecast_day
 from veilgrid.forecast.profiles import Calendar, estimate_prices, forecast_series
 from veilgrid.grid.horizon import Horizon
@@ -41,6 +42,32 @@ def test_quantiles_cover_their_share_of_the_readings() -> None:
         low, high = forecast_series(series[:KNOWN], CALENDAR).quantiles([0.1, 0.9])
         covered.append((low <= series[KNOWN:]) & (series[KNOWN:] <= high))
     assert np.mean(covered) == pytest.approx(0.8, abs=0.04)
+
+
+def test_heat_follows_the_outdoor_temperature_into_a_cold_spell(tmp_path) -> None:
+    """The home needs 0.2 kW for each degree below 15, and 2 kW for hot water at 07:00."""
+    tables = community_tables(days=16)
+    times = tables["tariff"].index
+    daily = np.append(np.random.default_rng(3).uniform(2, 10, 14), [-5, -5])
+    outdoor = np.repeat(daily, 24) + 2 * np.sin((times.hour.to_numpy() - 9) * np.pi / 12)
+    heat = 0.2 * (15 - pd.Series(outdoor, times).ewm(halflife=4).mean()) + 2 * (times.hour == 7)
+    pump = {"kind": "heat_pump", "p_max_kw": 4, "cop": 3, "energy_max_kwh": 10}
+    add_devices(tables, pump | {"device": "pump", "bus": "home-1"})
+    tables["heat_kw"] = pd.DataFrame({"pump": heat})
+    folder, file = write_community(tmp_path / "in", tables), tmp_path / "weather" / "outdoor_c.csv"
+    file.parent.mkdir()
+
+    def error_kw(**options) -> float:
+        scenario = forecast_day(folder, "2024-05-15", hours=24, **options).forecast.scenario
+        return np.abs(1e3 * scenario.devices[-1].heat_mw - heat.to_numpy()[336:360]).mean()
+
+    pd.DataFrame({"outdoor": outdoor}, times).to_csv(file)
+    assert error_kw(forecasts=file.parent) < 0.15 * error_kw()
+    pd.DataFrame({"outdoor": outdoor}, times)[:300].to_csv(file)
+    assert error_kw(forecasts=file.parent) == error_kw()
+    pd.DataFrame({"outdoor": outdoor + 273}, times).to_csv(file)
+    with pytest.raises(InputError, match=r"outdoor_c.csv row 2.*degrees Celsius"):
+        error_kw(forecasts=file.parent)
 
 
 def test_an_external_forecast_is_used_with_its_own_past_errors(tmp_path) -> None:

@@ -149,7 +149,8 @@ def _parse_faults(_context: object, _option: object, values: tuple[str, ...]) ->
 @click.option(
     "--forecasts",
     type=click.Path(path_type=Path),
-    help="Folder of external forecasts, named like the measured tables (available_kw.csv).",
+    help="Folder of external forecasts, named like the measured tables (available_kw.csv). Heat "
+    "demands follow the temperature in its outdoor_c.csv.",
 )
 @click.option(
     "--estimate-prices",

@@ -112,8 +112,9 @@ def forecast_day(
         history.scenario, start, stop, (first - history.first_day).days, warnings
     )
 
+    missing = np.full(max(stop - recorded_count, 0), np.nan)
+
     def pad(series: Mapping[SeriesKey, Floats]) -> dict[SeriesKey, Floats]:
-        missing = np.full(max(stop - recorded_count, 0), np.nan)
         return {key: np.append(values, missing) for key, values in series.items()}
 
     readings = pad(measured_series(history.scenario))
@@ -124,6 +125,7 @@ def forecast_day(
         stop,
         horizon_scenario=planned,
         external=pad(history.external),
+        outdoor_c=None if history.outdoor_c is None else np.append(history.outdoor_c, missing),
         prices_until=recorded_count,
     )
     if stop > recorded_count:

@@ -12,6 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from veilgrid.errors import Finding, InputError, ScenarioError
+from veilgrid.forecast.outdoor import OUTDOOR_FILE, read_outdoor_c
 from veilgrid.forecast.profiles import HISTORY_DAYS, MINUTES_PER_DAY
 from veilgrid.forecast.scenario_forecast import (
     DEVICE_SERIES,
@@ -44,6 +45,8 @@ class History:
         The scenario over all days. Its measured series hold NaN in gaps.
     external
         Forecasts from other sources along the same time axis.
+    outdoor_c
+        The outdoor temperature along that axis, if the external forecasts have it.
     files
         The name of the file that holds each measured series, if it was read from one.
     readings_end
@@ -53,6 +56,7 @@ class History:
     scenario: Scenario
     files: Mapping[SeriesKey, str] = field(default_factory=dict, repr=False)
     external: Mapping[SeriesKey, Floats] = field(default_factory=dict, repr=False)
+    outdoor_c: Floats | None = field(default=None, repr=False)
     readings_end: int = 0
 
     @property
@@ -187,10 +191,12 @@ def open_history(
         if not (files and path and (path.is_dir() or path.suffix.lower() == ".xlsx")):
             open_scenario(source)  # This reports what is wrong with the path.
         recording = read_recording(files, days_ahead, own_buses)
-    scenario, external, diagnostics = recording.scenario, {}, Diagnostics()
+    scenario, diagnostics = recording.scenario, Diagnostics()
     series = measured_series(scenario)
+    external: Mapping[SeriesKey, Floats] = {}
+    outdoor_c = None
     if forecasts is not None:
-        external = read_forecast_tables(_read_files(Path(forecasts)), scenario, series, diagnostics)
+        external, outdoor_c = _read_forecasts(Path(forecasts), scenario, diagnostics)
         warnings = [
             replace(warning, where=f"--forecasts {warning.where}")
             for warning in diagnostics.warnings
@@ -216,8 +222,21 @@ def open_history(
         scenario=with_series(scenario, marked),
         files=recording.files,
         external=external,
+        outdoor_c=outdoor_c,
         readings_end=int(np.flatnonzero(is_complete).max(initial=-1)) + 1 if left_out else 0,
     )
+
+
+def _read_forecasts(
+    folder: Path, scenario: Scenario, diagnostics: Diagnostics
+) -> tuple[dict[SeriesKey, Floats], Floats | None]:
+    """Return the external forecasts of a folder, and its outdoor temperature if it has one."""
+    files, outdoor_c = _read_files(folder), None
+    if (data := files.pop(OUTDOOR_FILE, None)) is not None:
+        outdoor_c = read_outdoor_c(OUTDOOR_FILE, data, scenario.horizon, diagnostics)
+        if not files:
+            return {}, outdoor_c
+    return read_forecast_tables(files, scenario, measured_series(scenario), diagnostics), outdoor_c
 
 
 def _zero_outside_membership(scenario: Scenario, series: dict[SeriesKey, Floats]) -> list[Finding]:

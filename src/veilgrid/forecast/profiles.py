@@ -3,7 +3,7 @@
 The forecast is a weighted mean of those days. Their deviations from it are kept as error samples,
 one for each past day. All sites number the samples in the same way (yesterday first), so a sum of
 samples over sites preserves the correlation between them, such as a cloudy day that all PV plants
-share.
+share. A heat demand is first corrected to the outdoor temperature of the day that is forecast.
 """
 
 from dataclasses import dataclass, field
@@ -24,6 +24,12 @@ HALF_LIFE_DAYS: Final = 10.0
 
 OTHER_DAY_TYPE_WEIGHT: Final = 0.4
 """Weight of a weekend day in the load forecast of a working day, and vice versa."""
+
+HEATING_LIMIT_C: Final = 16.0
+"""The outdoor temperature above which a building needs no heating."""
+
+PRIOR_DEGREES: Final = 1.0
+"""Until the temperature of past days varies by this much, heat counts as proportional to cold."""
 
 MINUTES_PER_DAY: Final = 1440
 
@@ -85,6 +91,7 @@ def forecast_series(
     *,
     follows_clock: bool = True,
     external: Floats | None = None,
+    outdoor_c: Floats | None = None,
 ) -> Forecast:
     """Forecast the intervals of ``calendar`` that follow the history.
 
@@ -99,10 +106,15 @@ def forecast_series(
     external : (past and future interval,)
         A forecast from another source, NaN where there is none. It replaces the mean. Where it
         also covers a past day, its error on that day replaces the error sample.
+    outdoor_c : (past and future interval,)
+        For a heat demand, the outdoor temperature in degrees Celsius, NaN where it is unknown.
     """
     history_length, future = len(history), np.arange(len(history), len(calendar.offset))
     past = _same_time_on_past_days(history_length, calendar, follows_clock)
-    samples = _take(history, past)
+    samples = readings = _take(history, past)
+    if outdoor_c is not None:
+        degrees = _heating_degrees(outdoor_c, calendar.per_day)
+        samples = _at_temperature(readings, _take(degrees, past), degrees[future])
     weights = 0.5 ** (np.arange(HISTORY_DAYS)[:, np.newaxis] / HALF_LIFE_DAYS) * ~np.isnan(samples)
     if follows_clock:
         is_similar = calendar.is_weekend[np.maximum(past, 0)] == calendar.is_weekend[future]
@@ -116,7 +128,7 @@ def forecast_series(
     errors = samples - mean
     if external is not None:
         is_given = ~np.isnan(external[history_length:])
-        external_errors = samples - _take(external[:history_length], past)
+        external_errors = readings - _take(external[:history_length], past)
         has_external_errors = is_given & ((~np.isnan(external_errors)).sum(axis=0) >= 2)
         errors = np.where(has_external_errors, external_errors, errors)
         mean = np.where(is_given, external[history_length:], mean)
@@ -136,6 +148,38 @@ def estimate_prices(published: Floats, calendar: Calendar) -> Floats:
     day = np.argmax((past >= 0) * (1 + is_similar), axis=0)
     source = past[day, np.arange(past.shape[1])]
     return np.concatenate([published, published[np.where(source < 0, history_length - 1, source)]])
+
+
+def _heating_degrees(outdoor_c: Floats, per_day: int) -> Floats:
+    """Return how far a building's surroundings are below the heating limit; NaN if unknown.
+
+    Walls store heat, so the mean of the last 24 hours counts as much as the present temperature.
+    """
+    count, day = len(outdoor_c), np.ones(per_day)
+    sums = np.convolve(np.nan_to_num(outdoor_c), day)[:count]
+    counts = np.convolve(~np.isnan(outdoor_c), day)[:count]
+    felt_c = (outdoor_c + sums / np.maximum(counts, 1.0)) / 2.0
+    return np.asarray(np.maximum(HEATING_LIMIT_C - felt_c, 0.0))
+
+
+def _at_temperature(heat: Floats, past_degrees: Floats, degrees: Floats) -> Floats:
+    """Return past heat demands, (day, interval), as they would be at other heating degrees.
+
+    The slope is a ridge regression on the differences between days at the same time of day, so hot
+    water and a night setback stay in the profile. It is shrunk towards proportionality.
+    """
+    is_known = ~np.isnan(heat + past_degrees)
+    counts = np.maximum(is_known.sum(axis=0), 1)
+    known_heat = np.where(is_known, heat, 0.0)
+    known_degrees = np.where(is_known, past_degrees, 0.0)
+    deviations = (known_degrees - known_degrees.sum(axis=0) / counts) * is_known
+    prior_weight = PRIOR_DEGREES**2 * max(is_known.sum(), 1)
+    # Near the heating limit, the demand is mostly hot water, which says nothing about the slope.
+    proportional = (known_heat * known_degrees).sum() / ((known_degrees**2).sum() + prior_weight)
+    covariance = (known_heat * deviations).sum() + prior_weight * proportional
+    slope = max(covariance / ((deviations**2).sum() + prior_weight), 0.0)
+    corrected = heat + slope * np.nan_to_num(degrees - past_degrees)
+    return np.asarray(np.maximum(corrected, np.minimum(heat, 0.0)))
 
 
 def _same_time_on_past_days(

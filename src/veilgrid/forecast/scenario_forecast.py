@@ -91,6 +91,7 @@ def forecast_scenario(
     *,
     horizon_scenario: Scenario | None = None,
     external: Mapping[SeriesKey, Floats] | None = None,
+    outdoor_c: Floats | None = None,
     prices_until: int | None = None,
     readings_until: Mapping[SeriesKey, int] | None = None,
 ) -> ScenarioForecast:
@@ -108,6 +109,9 @@ def forecast_scenario(
         states; by default the devices begin as ``recorded`` says.
     external
         Forecasts from other sources along the whole time axis, NaN where there is none.
+    outdoor_c
+        The outdoor temperature along the whole time axis in degrees Celsius, NaN where it is
+        unknown. Heat demands follow it.
     prices_until
         The first interval whose prices are not published yet; later prices are estimated.
     readings_until
@@ -129,6 +133,7 @@ def forecast_scenario(
             calendar,
             follows_clock=key[0] != "available_mw",
             external=external[key][first:stop] if key in external else None,
+            outdoor_c=None if outdoor_c is None or key[0] != "heat_mw" else outdoor_c[first:stop],
         )
         for key, values in measured_series(recorded).items()
     }
