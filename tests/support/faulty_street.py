@@ -9,13 +9,13 @@ its PV and no battery, and a meter that reports each hour's mean four times.
 """
 
 import argparse
-from dataclasses import replace
-from unittest import mock
 
 import numpy as np
 import pandas as pd
 
 from veilgrid.backtesting import replay
+from veilgrid.backtesting.days import run_community
+from veilgrid.backtesting.inputs import Arguments, read_inputs
 from veilgrid.control.site.sensor_check import GridMeterCheck, Surroundings
 
 
@@ -37,15 +37,7 @@ def count_false_alarms(load_kw: np.ndarray, pv_kw: np.ndarray, readings_per_hour
 
 
 def print_costs(scenario: str, first: str, last: str, faults: list[str], hardware: str) -> None:
-    with mock.patch.object(replay, "run_community", wraps=replay.run_community) as runs:
-        with mock.patch.object(
-            replay,
-            "_run_without_batteries",
-            lambda *a: billings.append(a[3]) or a[1].new_record(a[0].scenario),
-        ):
-            billings = []
-            sound = replay.backtest(scenario, first, last, hardware=hardware)
-        history, period, options, is_member, _ = runs.call_args_list[0].args
+    sound = replay.backtest(scenario, first, last, hardware=hardware)
     print(
         f"sound: {sound.cost:.2f}, {sound.saving_share:.1%}",
         *sound.warnings,
@@ -53,9 +45,13 @@ def print_costs(scenario: str, first: str, last: str, faults: list[str], hardwar
         flush=True,
     )
     for site, fault in (text.split("=") for text in faults):
-        faulty = replace(options, faults={replay._site_buses(period)[site]: fault})
-        run = replay.run_community(history, period, faulty, is_member, lambda _: None)
-        cost = billings[0].costs(run.flows, is_shared=True).total.sum()
+        arguments = Arguments(
+            first_day=first, last_day=last, hardware=hardware, faults={site: fault}
+        )
+        inputs = read_inputs(scenario, arguments)
+        history, period, billing = inputs.history, inputs.period, inputs.billing
+        run = run_community(history, period, inputs.options, billing.is_member, lambda _: None)
+        cost = billing.costs(run.flows, is_shared=True).total.sum()
         share = (sound.cost_alone - cost) / (sound.cost_alone - sound.cost_perfect)
         print(f"{site}={fault}: {cost:.2f} ({cost / sound.cost - 1:+.1%}), {share:.1%}", flush=True)
         for text, days in run.event_dates.items():

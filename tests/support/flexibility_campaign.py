@@ -19,12 +19,11 @@ from unittest import mock
 
 import numpy as np
 
-from veilgrid.backtesting import days, replay
+from veilgrid.backtesting import days
+from veilgrid.backtesting.inputs import Arguments, read_inputs
 from veilgrid.backtesting.operation import Operation
 from veilgrid.control.flexibility.terms import LEAD_S, Request
 from veilgrid.control.site.messages import Command
-from veilgrid.control.terms import SharingRules
-from veilgrid.forecast.history import open_history
 
 FIRST_DAY = date(2016, 4, 18)
 DEVICE_FAILURE, SILENCE, COMMON_FAILURE = 0.02, 0.01, 0.01
@@ -137,21 +136,12 @@ def run_campaign(count, day_count, seed=0, *, finds_deliverable=True):
                     trials.append((index, trial))
             super().run_interval(t)
 
-    history = open_history("street", None)
-    period = replay._build_period(history, FIRST_DAY, FIRST_DAY + timedelta(day_count - 1))
-    options = days.RunOptions(
-        scheme=replay.DEFAULT_SCHEME,
-        risk=None,
-        rules=SharingRules(),
-        hardware="typical",
-        passive=(),
-        estimate_prices=False,
-        min_group_size=3,
-        seed=seed,
-    )
-    is_member = np.ones(history.scenario.load_p_mw.shape, bool)
+    first, last = str(FIRST_DAY), str(FIRST_DAY + timedelta(day_count - 1))
+    arguments = Arguments(first_day=first, last_day=last, hardware="typical", seed=seed)
+    inputs = read_inputs("street", arguments)
+    history, period, is_member = inputs.history, inputs.period, inputs.billing.is_member
     with mock.patch.object(days, "Operation", Trunk):
-        days.run_community(history, period, options, is_member, lambda _: None)
+        days.run_community(history, period, inputs.options, is_member, lambda _: None)
     ordered = [trial for _, trial in sorted(trials, key=lambda pair: pair[0])]
     made = np.cumsum([trial.is_delivered is not None for trial in ordered])
     return ordered[: int(np.searchsorted(made, count)) + 1]

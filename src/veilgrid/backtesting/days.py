@@ -1,8 +1,4 @@
-"""Run a community through the days of a period: plan each day, then control it.
-
-The same plans drive up to two communities: the real one, and one without the live signal, in which
-each site serves only its own tariff. Their difference is what coordination is worth.
-"""
+"""Run a community through the days of a period: plan each day, then control it."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -53,8 +49,6 @@ class CommunityRun:
 
     Attributes
     ----------
-    flows, own_flows
-        The flows with the live signal, and with each site's own control only.
     forecast_mw : (bus, interval)
     quantiles_mw : (quantile, interval)
         The day-ahead forecast of the load minus the generation, and of its sum.
@@ -66,7 +60,6 @@ class CommunityRun:
     """
 
     flows: FlowRecord
-    own_flows: FlowRecord
     forecast_mw: Floats
     quantiles_mw: Floats
     devices: DeviceReport = field(default_factory=lambda: DeviceReport(0, 0, 0.0))
@@ -87,13 +80,10 @@ def run_community(
     options: RunOptions,
     is_member: NDArray[np.bool_],
     report_progress: Callable[[int], None],
-    *,
-    with_own_control: bool = False,
 ) -> CommunityRun:
     """Forecast, plan and control day by day.
 
     ``is_member`` (bus, interval) says who belongs to the community; the others get no signal.
-    Without ``with_own_control``, the result's ``own_flows`` are its ``flows``.
     """
     recorded, origin = history.scenario, period.day_boundaries[0]
     equip = HARDWARE[options.hardware].equip
@@ -108,51 +98,44 @@ def run_community(
         estimate_prices=options.estimate_prices,
     )
     is_signalled = has_signal(options, period)
-    signals = (True, False) if is_signalled and with_own_control else (is_signalled,)
-    records = [period.new_record(recorded) for _ in signals]
-    operations = [
-        Operation(
-            options.rules.restrict_storage(recorded).devices,
-            options.hardware,
-            options.passive,
-            options.seed,
-            min_group_size=options.min_group_size,
-            has_signal=signal,
-            requests=options.requests if signal else (),
-            rules=options.rules,
-            faults=options.faults,
-        )
-        for signal in signals
-    ]
-    shape = records[0].net_p_mw.shape
-    run = CommunityRun(records[0], records[-1], np.zeros(shape), np.zeros((2, shape[1])))
+    operation = Operation(
+        options.rules.restrict_storage(recorded).devices,
+        options.hardware,
+        options.passive,
+        options.seed,
+        min_group_size=options.min_group_size,
+        has_signal=is_signalled,
+        requests=options.requests,
+        rules=options.rules,
+        faults=options.faults,
+    )
+    flows = period.new_record(recorded)
+    shape = flows.net_p_mw.shape
+    run = CommunityRun(flows, np.zeros(shape), np.zeros((2, shape[1])))
     for start, end in period.chunks(1):
-        planned = planner.plan_day(start, end, run.flows.peak_mw)
+        planned = planner.plan_day(start, end, flows.peak_mw)
         intervals = slice(start - origin, end - origin)
         outside = [bus for bus in period.members if not is_member[bus, intervals].any()]
-        for flows, operation, signal in zip(records, operations, signals, strict=True):
-            actual = period.horizon(start, end, LOOK_AHEAD_HOURS, flows)
-            actual = options.rules.restrict_storage(actual)
-            measured = site_models(actual, actual.day(), period.members)
-            schedules = planned.schedules if flows is run.flows else planned.own_schedules()
-            if signal and outside:
-                alone = planned.standalone_schedules()
-                schedules = {bus: (alone if bus in outside else schedules)[bus] for bus in alone}
-            setpoints = operation.run_day(
-                *(actual, schedules, measured, end - start),
-                limits=(planned.exchange_limits.import_max, planned.exchange_limits.export_max),
-                passive_demand=planned.passive_demand,
-                outside=outside,
-            )
-            flows.add(actual, start, measured, setpoints)
+        actual = options.rules.restrict_storage(period.horizon(start, end, LOOK_AHEAD_HOURS, flows))
+        measured, schedules = site_models(actual, actual.day(), period.members), planned.schedules
+        if is_signalled and outside:
+            alone = planned.standalone_schedules()
+            schedules = {bus: (alone if bus in outside else schedules)[bus] for bus in alone}
+        setpoints = operation.run_day(
+            *(actual, schedules, measured, end - start),
+            limits=(planned.exchange_limits.import_max, planned.exchange_limits.export_max),
+            passive_demand=planned.passive_demand,
+            outside=outside,
+        )
+        flows.add(actual, start, measured, setpoints)
         _record_plan(run, planned, intervals)
         report_progress(end - start)
-    run.devices, run.requests = operations[0].report(), operations[0].outcomes()
+    run.devices, run.requests = operation.report(), operation.outcomes()
     for outcome in run.requests:
         run.flows.shifted_kwh[list(outcome.shifted_kwh)] += list(outcome.shifted_kwh.values())
-    for day, notice in operations[0].notices:
+    for day, notice in operation.notices:
         run.event_dates.setdefault(notice.text.rstrip("."), []).append(day)
-    for day, text in operations[0].findings:
+    for day, text in operation.findings:
         run.event_dates.setdefault(text, []).append(day)
     return run
 

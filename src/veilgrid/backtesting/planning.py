@@ -109,14 +109,6 @@ class CommunityDay:
         """Return the schedules with which each site serves only its own tariff."""
         return self._schedules()
 
-    def own_schedules(self) -> dict[int, SiteSchedule]:
-        """Return the schedules of sites that know neither each other nor the network's limits."""
-        sites = {
-            bus: replace(site, congestion=np.zeros_like(site.congestion))
-            for bus, site in self.sites.items()
-        }
-        return replace(self, sites=sites, envelopes={}).standalone_schedules()
-
     @property
     def passive_demand(self) -> dict[int, Floats]:
         """The expected net demand of each passive member, (interval,)."""
@@ -257,6 +249,7 @@ class Planner:
             for key, values in history.external.items()
             if key[1] not in self._passive_names
         }
+        self._outdoor_c = history.outdoor_c
         self._planned_mwh: dict[str, float] = {}
 
     def plan_day(
@@ -274,6 +267,7 @@ class Planner:
             end,
             horizon_scenario=known if end == stop else _without_final_energy(known),
             external=self._external,
+            outdoor_c=self._outdoor_c,
             readings_until={
                 key: horizon.days_later(start, -1)
                 if key[1] in self._passive_names

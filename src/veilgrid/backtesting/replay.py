@@ -5,16 +5,15 @@ coordination, with having no batteries, and with the optimum under perfect fores
 """
 
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import replace
-from datetime import date, timedelta
+from datetime import date
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.backtesting.baselines import Period, run_perfect_foresight, run_standalone
-from veilgrid.backtesting.bills import Billing, Costs, open_billing
+from veilgrid.backtesting.baselines import Optimum, Period, run_perfect_foresight, run_standalone
+from veilgrid.backtesting.bills import Billing, Costs
+from veilgrid.backtesting.comparisons import Comparison, start_comparisons
 from veilgrid.backtesting.days import (
     CommunityRun,
     RunOptions,
@@ -22,38 +21,26 @@ from veilgrid.backtesting.days import (
     net_load_mw,
     run_community,
 )
-from veilgrid.backtesting.faults import parse_faults
 from veilgrid.backtesting.flows import FlowRecord
-from veilgrid.backtesting.hardware import HARDWARE
+from veilgrid.backtesting.inputs import Arguments, Inputs, read_inputs
 from veilgrid.backtesting.network_check import check_network
 from veilgrid.backtesting.planning import DEFAULT_SCHEME
-from veilgrid.backtesting.requests import read_requests
 from veilgrid.backtesting.result import Backtest, BatteryResult, ForecastQuality, SiteResult
-from veilgrid.billing.sharing import SHARING_KEYS, SharingKey
-from veilgrid.billing.terms_input import parse_amount, parse_community_price
-from veilgrid.control.member_tariffs import with_member_tariffs
-from veilgrid.control.model import RENEWABLE_KINDS
+from veilgrid.billing.sharing import SharingKey
 from veilgrid.control.sums import MIN_GROUP_SIZE
-from veilgrid.control.terms import SharingRules
-from veilgrid.errors import Finding, InputError
-from veilgrid.forecast.history import History, describe_gaps, open_history, parse_date
-from veilgrid.forecast.profiles import HISTORY_DAYS
+from veilgrid.errors import Finding
+from veilgrid.forecast.history import History
 from veilgrid.forecast.rolling import (
     device_name,
     expand_sessions,
     has_daily_windows,
     has_window,
-    slice_scenario,
 )
 from veilgrid.grid.devices import Battery
-from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import format_names, suggest_name
-
-RISK_HISTORY_DAYS: Final = 3
-"""Margins need the forecast errors of at least this many days."""
+from veilgrid.tables.reader import format_names
 
 Progress = Callable[[str, float], None]
 """Receives the name of a stage and the fraction of it that is done."""
@@ -119,7 +106,7 @@ def backtest(
     seed
         The seed of the simulated hardware and of the signal's noise; 0 by default.
     forecasts
-        A folder of external forecasts, named like the measured tables.
+        A folder of external forecasts, named like the measured tables, and ``outdoor_c.csv``.
     estimate_prices
         Plan as if the prices after the end of each day were not published yet.
     min_group_size
@@ -133,85 +120,82 @@ def backtest(
         The scenario is invalid, the dates are outside its tables, the period has gaps, or the
         history is too short.
     """
-    _check_options(scheme, risk, key, hardware, min_group_size)
-    history = open_history(scenario, forecasts)
-    currency = history.scenario.currency
-    price, price_rule = parse_community_price(community_price or "dynamic", currency)
-    rules = SharingRules(
-        price=price_rule or price,
-        network_fee=parse_amount(network_fee, "--network-fee", currency, per_kwh=True),
-        key=key,
-        may_share_grid_energy=share_grid_energy,
-    )
-    wear = parse_amount(battery_wear, "--battery-wear", currency, per_kwh=True)
-    history = replace(history, scenario=_with_battery_wear(history.scenario, 1e3 * wear))
-    first, last = _resolve_dates(history, first_day, last_day)
-    subject = "the first day of the backtest" if first_day is None else "--from"
-    warnings = history.check_history(first, 1 if risk is None else RISK_HISTORY_DAYS, subject)
-    if first_day is None and (first - history.first_day).days < HISTORY_DAYS:
-        problem = (
-            f"cover only {(history.last_day - history.first_day).days + 1} days, so their first "
-            f"half is history and the backtest begins on {first}"
-        )
-        warnings.insert(0, Finding("the tables", problem, "--from chooses another first day"))
-    period = _build_period(history, first, last)
-    recorded, start, stop = history.scenario, period.day_boundaries[0], period.day_boundaries[-1]
-    actual = replace(
-        slice_scenario(recorded, start, stop), devices=_without_windows(recorded, start, stop)
-    )
-    billing = open_billing(actual, period.members, rules, members)
-    history, period = _with_member_tariffs(history, period, billing)
-    options = RunOptions(
+    arguments = Arguments(
+        first_day=_date_text(first_day),
+        last_day=_date_text(last_day),
         scheme=scheme,
-        risk=risk,
-        rules=rules,
+        risk=None if risk is None else float(risk),
+        community_price=community_price or "dynamic",
+        network_fee=network_fee,
+        key=key,
+        members=None if members is None else str(members),
+        battery_wear=battery_wear,
+        share_grid_energy=bool(share_grid_energy),
         hardware=hardware,
-        passive=_passive_buses(period, passive),
-        estimate_prices=estimate_prices,
-        min_group_size=min_group_size,
-        seed=seed or 0,
-        faults=parse_faults(faults or {}, _site_buses(period), passive),
+        passive=tuple(map(str, passive)),
+        requests=None if requests is None else str(requests),
+        request_price=request_price,
+        faults=dict(faults or {}),
+        seed=int(seed or 0),
+        forecasts=None if forecasts is None else str(forecasts),
+        estimate_prices=bool(estimate_prices),
+        min_group_size=int(min_group_size),
     )
-    options, billing = _with_requests(options, billing, period, requests, request_price)
-    if risk is not None and Limits.of(recorded.network).are_absent:
-        warnings.append(Finding("--risk", "has no effect, because the network has no limits"))
-        options = replace(options, risk=None)
-    stage = partial(_start_stage, progress, stop - start)
-    progress_of_run = stage("forecast, plan and control")
-    run = run_community(
-        history, period, options, billing.is_member, progress_of_run, with_own_control=True
-    )
-    alone, perfect = period.new_record(recorded), period.new_record(recorded)
-    run_standalone(period, alone, stage("alone"))
-    optimum = run_perfect_foresight(period, rules, perfect, stage("perfect foresight"))
-    warnings += _infeasibility_warnings(recorded, optimum.infeasible_starts)
-    is_shared = SCHEMES[scheme].is_joint
+    inputs = read_inputs(scenario, arguments)
+    history, period, options = inputs.history, inputs.period, inputs.options
+    stage = partial(_start_stage, progress, period.day_boundaries[-1] - period.day_boundaries[0])
+    with start_comparisons(scenario, arguments, inputs) as finish_comparisons:
+        report_progress = stage("forecast, plan and control")
+        run = run_community(history, period, options, inputs.billing.is_member, report_progress)
+        alone, perfect = period.new_record(history.scenario), period.new_record(history.scenario)
+        run_standalone(period, alone, stage("alone"))
+        optimum = run_perfect_foresight(period, options.rules, perfect, stage("perfect foresight"))
+        others = finish_comparisons(stage)
+    return _evaluate(arguments, inputs, run, (alone, perfect), optimum, others)
+
+
+def _date_text(day: str | date | None) -> str | None:
+    return day.isoformat()[:10] if isinstance(day, date) else day
+
+
+def _evaluate(
+    arguments: Arguments,
+    inputs: Inputs,
+    run: CommunityRun,
+    baselines: tuple[FlowRecord, FlowRecord],
+    optimum: Optimum,
+    others: Mapping[Comparison, FlowRecord],
+) -> Backtest:
+    """Bill the flows of all runs, and check them against the network."""
+    history, period, billing = inputs.history, inputs.period, inputs.billing
+    recorded, actual, (alone, perfect) = history.scenario, billing.period, baselines
+    start, stop = period.day_boundaries[0], period.day_boundaries[-1]
+    own, without_risk = others.get("own control", run.flows), others.get("without --risk")
+    is_shared = SCHEMES[arguments.scheme].is_joint
 
     def cost_of(flows: FlowRecord) -> float:
         return float(billing.costs(flows, is_shared=is_shared).total.sum())
 
     costs = billing.costs(run.flows, is_shared=is_shared)
-    costs_own = billing.costs(run.own_flows, is_shared=is_shared)
+    costs_own = billing.costs(own, is_shared=is_shared)
     costs_alone, batteries = billing.costs(alone, is_shared=False), None
-    if any(map(_is_stationary_battery, recorded.devices)):
-        flows = _run_without_batteries(history, period, options, billing, stage("no batteries"))
+    if "no batteries" in others:
         batteries = BatteryResult(
-            cost_without=cost_of(flows),
+            cost_without=cost_of(others["no batteries"]),
             cycles=_battery_cycles(actual, run.flows),
             cycles_alone=_battery_cycles(actual, alone),
         )
     errors_mw = run.forecast_mw - net_load_mw(recorded)[:, start:stop]
-    warnings += [*billing.warnings, *_warnings(history, period, options, run)]
-    result = Backtest(
+    return Backtest(
         period=actual,
-        first_day=first,
-        last_day=last,
-        scheme=scheme,
-        risk=risk,
-        rules=rules,
-        hardware=hardware,
-        passive=tuple(passive),
-        faults=dict(faults or {}),
+        first_day=inputs.first_day,
+        last_day=inputs.last_day,
+        scheme=arguments.scheme,
+        risk=arguments.risk,
+        rules=inputs.options.rules,
+        hardware=arguments.hardware,
+        passive=arguments.passive,
+        faults=arguments.faults,
         buses=period.members,
         sites=_site_results(
             billing,
@@ -235,18 +219,17 @@ def backtest(
         forecast=_forecast_quality(recorded, start, stop, run),
         violations=check_network(actual, run.flows),
         violations_alone=check_network(actual, alone),
-        violations_own=check_network(actual, run.own_flows),
+        violations_own=check_network(actual, own),
+        cost_without_risk=None if without_risk is None else cost_of(without_risk),
+        violations_without_risk=without_risk and check_network(actual, without_risk),
         envelopes_mw=run.envelopes_mw,
-        warnings=(*recorded.remarks, *warnings),
-    )
-    if options.risk is None:
-        return result
-    options, progress_of_run = replace(options, risk=None), stage("the same without --risk")
-    flows = run_community(history, period, options, billing.is_member, progress_of_run).flows
-    return replace(
-        result,
-        cost_without_risk=cost_of(flows),
-        violations_without_risk=check_network(actual, flows),
+        warnings=(
+            *recorded.remarks,
+            *inputs.warnings,
+            *_infeasibility_warnings(recorded, optimum.infeasible_starts),
+            *billing.warnings,
+            *_warnings(history, period, inputs.options, run),
+        ),
     )
 
 
@@ -264,84 +247,6 @@ def _start_stage(progress: Progress | None, count: int, name: str) -> Callable[[
     return advance
 
 
-def _with_member_tariffs(
-    history: History, period: Period, billing: Billing
-) -> tuple[History, Period]:
-    """Give plan and control the members' own prices, with which they are billed."""
-    sites = [str(history.scenario.network.buses[bus].name) for bus in billing.buses]
-    priced = with_member_tariffs(history.scenario, billing.terms, sites, period.day_boundaries[0])
-    sessions = replace(period.sessions, contracts=priced.contracts)
-    return replace(history, scenario=priced), replace(period, sessions=sessions)
-
-
-def _with_requests(
-    options: RunOptions, billing: Billing, period: Period, path: str | Path | None, price: str
-) -> tuple[RunOptions, Billing]:
-    """Add the requests of a table to the options, and their price and warnings to the bills."""
-    stated_price = parse_amount(price, "--request-price", billing.terms.currency, per_kwh=True)
-    if path is None:
-        unused = [Finding("--request-price", "has no effect without --requests")] * bool(price)
-        return options, replace(billing, warnings=(*billing.warnings, *unused))
-    if not has_signal(options, period):
-        advice = f"choose a joint scheme, and at least {options.min_group_size} sites"
-        raise InputError([Finding("--requests", "needs the live signal", advice)])
-    timeline, warnings = read_requests(path, billing.period.horizon)
-    billing = replace(billing, warnings=(*billing.warnings, *warnings))
-    return replace(options, requests=timeline), billing.with_requests(timeline, stated_price)
-
-
-def _check_options(
-    scheme: str, risk: float | None, key: str, hardware: str, min_group_size: int
-) -> None:
-    errors = []
-    for option, value, kind, choices in (
-        ("--scheme", scheme, "scheme", tuple(SCHEMES)),
-        ("--key", key, "sharing key", SHARING_KEYS),
-        ("--hardware", hardware, "kind of hardware", tuple(HARDWARE)),
-    ):
-        if value not in choices:
-            advice = suggest_name(value, choices) or f"choose one of {', '.join(choices)}"
-            errors.append(Finding(option, f"{value!r} is not a {kind}", advice))
-    if risk is not None and not 0.0 < risk < 0.5:
-        problem = f"is {risk:g}, but must be above 0 and below 0.5"
-        errors.append(Finding("--risk", problem, "0.01 stands for 1 % of the intervals"))
-    if min_group_size < MIN_GROUP_SIZE:
-        problem = f"is {min_group_size}, but must be at least {MIN_GROUP_SIZE}"
-        advice = "leave it out: the sites of a smaller community optimise against their own tariff"
-        errors.append(Finding("--min-group-size", problem, advice))
-    if errors:
-        raise InputError(errors)
-
-
-def _site_buses(period: Period) -> dict[str, int]:
-    return {str(period.sessions.network.buses[bus].name): bus for bus in period.members}
-
-
-def _passive_buses(period: Period, passive: Collection[str]) -> tuple[int, ...]:
-    buses = _site_buses(period)
-    if unknown := [name for name in passive if name not in buses]:
-        everybody = f"the sites are {format_names(list(buses))}"
-        raise InputError(
-            Finding("--passive", f"{name!r} is not a site", suggest_name(name, buses) or everybody)
-            for name in unknown
-        )
-    return tuple(buses[name] for name in dict.fromkeys(passive))
-
-
-def _is_stationary_battery(device: Any) -> bool:
-    return isinstance(device, Battery) and not has_window(device)
-
-
-def _with_battery_wear(scenario: Scenario, cost_per_mwh: float) -> Scenario:
-    devices: list[Any] = [
-        replace(device, cost_linear=cost_per_mwh)
-        if isinstance(device, Battery) and not device.cost_linear
-        else device
-        for device in scenario.devices
-    ]
-    return replace(scenario, devices=tuple(devices))
-
-
 def _battery_cycles(period: Scenario, flows: FlowRecord) -> dict[str, float]:
     """Return the full cycles of each stationary battery: its discharge over its capacity."""
     discharged = period.horizon.hours * np.maximum(flows.p_mw, 0.0).sum(axis=1)
@@ -350,87 +255,6 @@ def _battery_cycles(period: Scenario, flows: FlowRecord) -> dict[str, float]:
         for device, mwh in zip(period.devices, discharged, strict=True)
         if isinstance(device, Battery) and not has_window(device) and device.energy_max_mwh
     }
-
-
-def _run_without_batteries(
-    history: History,
-    period: Period,
-    options: RunOptions,
-    billing: Billing,
-    report_progress: Callable[[int], None],
-) -> FlowRecord:
-    """Return the flows of the same community without its stationary batteries."""
-
-    def without_batteries(scenario: Scenario) -> Scenario:
-        devices = tuple(item for item in scenario.devices if not _is_stationary_battery(item))
-        return replace(scenario, devices=devices)
-
-    options = replace(options, requests=())
-    history = replace(history, scenario=without_batteries(history.scenario))
-    period = replace(period, sessions=without_batteries(period.sessions))
-    is_inflexible = all(device.kind in RENEWABLE_KINDS for device in period.sessions.devices)
-    if is_inflexible and billing.period.sell.min() >= 0.0:  # Nothing is left to control.
-        flows = period.new_record(history.scenario)
-        run_standalone(period, flows, report_progress)
-        return flows
-    return run_community(history, period, options, billing.is_member, report_progress).flows
-
-
-def _resolve_dates(
-    history: History, first_day: str | date | None, last_day: str | date | None
-) -> tuple[date, date]:
-    """Return the period, with defaults filled in and checked against the tables."""
-    begin, end = history.first_day, history.last_day
-    default = begin + timedelta(min(HISTORY_DAYS, ((end - begin).days + 1) // 2))
-    first = default if first_day is None else parse_date(first_day, "--from")
-    last = end if last_day is None else parse_date(last_day, "--to")
-    if end <= begin:
-        problem = f"cover only {begin}, but a backtest needs at least two whole days"
-        advice = "give the loads, the generation and the tariff of many days, with dates"
-        raise InputError([Finding(f"the tables of {history.scenario.name}", problem, advice)])
-    advice = f"choose dates from {begin + timedelta(1)} to {end}, or extend the tables"
-    errors = [
-        Finding(option, f"is {day}, but the tables cover {begin} to {end}", advice)
-        for option, day in (("--from", first), ("--to", last))
-        if not begin <= day <= end
-    ]
-    if last < first and not errors:
-        errors.append(Finding("--to", f"is {last}, before --from {first}", "swap the two dates"))
-    if errors:
-        raise InputError(errors)
-    return first, last
-
-
-def _build_period(history: History, first: date, last: date) -> Period:
-    recorded = history.scenario
-    bounds = tuple(
-        history.start_of(first + timedelta(day)) for day in range((last - first).days + 2)
-    )
-    start, stop = bounds[0], bounds[-1]
-    if gaps := history.gaps(start, stop):
-        advice = "fill in the readings, or choose --from and --to so that the period has no gap"
-        raise InputError(
-            Finding(
-                where, f"has no readings {describe_gaps(recorded.horizon, start, mask)}", advice
-            )
-            for where, mask in gaps.items()
-        )
-    owners = {device.bus for device in recorded.devices}
-    loads = np.abs(np.nan_to_num([recorded.load_p_mw, recorded.load_q_mvar])).sum(axis=(0, 2))
-    members = [
-        index
-        for index, bus in enumerate(recorded.network.buses)
-        if loads[index] or bus.name in owners
-    ]
-    return Period(expand_sessions(recorded, start, stop), bounds, tuple(members))
-
-
-def _without_windows(recorded: Scenario, start: int, stop: int) -> tuple:  # type: ignore[type-arg]
-    """Return all devices in their order; those with a window keep their original window."""
-    sliced = {device.name: device for device in slice_scenario(recorded, start, stop).devices}
-    return tuple(
-        device if has_window(device) else sliced[device.name] for device in recorded.devices
-    )
 
 
 def _forecast_quality(
