@@ -58,7 +58,9 @@ def test_heat_follows_the_outdoor_temperature_into_a_cold_spell(tmp_path) -> Non
     file.parent.mkdir()
 
     def error_kw(**options) -> float:
-        scenario = forecast_day(folder, "2024-05-15", hours=24, **options).forecast.scenario
+        scenario = forecast_day(
+            folder, "2024-05-15", hours=24, **options
+        ).scenario_forecast.scenario
         return np.abs(1e3 * scenario.devices[-1].heat_mw - heat.to_numpy()[336:360]).mean()
 
     pd.DataFrame({"outdoor": outdoor}, times).to_csv(file)

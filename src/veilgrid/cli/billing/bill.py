@@ -51,7 +51,8 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
     metavar="PRICE",
     help='Price of shared energy with its unit, such as "0.12 EUR/kWh"; dynamic, which follows '
     "the ratio of demand to feed-in; clearing, which follows the community's net import; or mean, "
-    "the middle of the tariff's buy and sell prices. Required unless the tariff has a column community.",
+    "the middle of the tariff's buy and sell prices. Required unless the tariff has a column "
+    "community.",
 )
 @click.option(
     "--shared-only",
