@@ -44,7 +44,7 @@ from veilgrid.home.day_files import (
 from veilgrid.home.devices.site_signals import envelope_path, read_envelopes
 from veilgrid.home.envelopes import derive_envelopes, save_envelopes
 from veilgrid.home.planned_day import controlled_runs, load_planned_day
-from veilgrid.node.role import site_plan_json
+from veilgrid.node.role import stored_site
 from veilgrid.node.sealed_inputs import read_sealed_inputs
 from veilgrid.plan.own_tariffs import solve_with_tariffs
 from veilgrid.plan.schemes import SCHEMES
@@ -318,7 +318,7 @@ def test_a_backtest_and_a_deployment_derive_the_same_policy(community, tmp_path)
         starts = {(span.device, span.group): span.start for span in day.sites[bus].spans}
         for span, setpoints in zip(one.model.spans, one.plan, strict=True):
             x[starts[device_name(span.device), span.group] :][:24] += setpoints
-        entries.append(site_plan_json(day.sites[bus], x, 0.1, payment=0.0, cost_alone=0.0))
+        entries.append(stored_site(day.sites[bus], x, 0.1, payment=0.0, cost_alone=0.0))
     store_plan(site, entries)
     deployed = load(site)
     sites = {bus: deployed.sites[str(day.sites[bus].name)] for bus in MEMBERS}

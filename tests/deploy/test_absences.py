@@ -12,6 +12,7 @@ import pytest
 from tests.deploy.test_serve import Owner, hosts, part, settings  # noqa: F401 - hosts is a fixture
 from tests.support.community import OPTIONS, PARTIES, Community
 from veilgrid.community.daily.ports import PlanningJob
+from veilgrid.community.daily.stored_plan import StoredSite
 from veilgrid.community.gate_closure import PlanningRun
 from veilgrid.home.day_files import last_plan, store_plan
 from veilgrid.machine import START, Compute, Computed, TimerFired
@@ -69,10 +70,7 @@ def test_an_infeasible_run_replaces_a_standalone_plan_but_no_joint_plan(
     party = settings(hosts, "party-1")
     site = replace(party, me=party.deployment.process[-1], planning_run=RUN)
     assert site.me.role == "site"
-    earlier, alone = (
-        [{"site": "home", "fallback": not is_joint}],
-        [{"site": "new", "fallback": True}],
-    )
+    earlier, alone = [StoredSite("home", fallback=not is_joint)], [StoredSite("new", fallback=True)]
     store_plan(site, earlier)
     site = replace(site, planning_run=PlanningRun(0.0, RUN.day, replan_from))
     day = DayRunner(site, replace(OPTIONS, out=None), StatusRegistry(site.node, "site"))
@@ -81,8 +79,8 @@ def test_an_infeasible_run_replaces_a_standalone_plan_but_no_joint_plan(
     public = {"status": "infeasible", "excluded": {}, "unmet": [[1, 7, 0.5], [1, 3, 0.5]]}
     day._on_outcome(role, SiteOutcome({}, {}, {}, {}, {}, public))
     plan = last_plan(site, RUN.day, PlanningRun(0.0, "2026-06-02"))
-    stored = [{"site": entry.site, "fallback": entry.fallback} for entry in plan]
-    assert (stored, day.result["sites"]) == ((earlier, []) if is_joint else (alone, alone))
+    published = [] if is_joint else [alone[0].as_result()]
+    assert (plan, day.result["sites"]) == (earlier if is_joint else alone, published)
     limit = "the lower voltage limit at bus home in 2 intervals (the first is interval 3)"
     assert day.result["reason"] == f"no plan meets {limit}"
 

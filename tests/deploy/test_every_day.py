@@ -24,19 +24,19 @@ from veilgrid.grid.devices import Battery, HeatPump
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.home.day_files import (
     last_plan,
-    read_measured_energy,
     reports_folder,
     snapshot_at_gate_closure,
     store_plan,
 )
 from veilgrid.home.devices.agent import DeviceAgent, StoredPlans
 from veilgrid.home.devices.http import device_handler
+from veilgrid.home.snapshots import run_snapshot
 from veilgrid.node.daily import plan_daily
 from veilgrid.node.health import StatusRegistry, ThreadServer
 from veilgrid.node.imbalance_settlement import settle_day, settle_past_days
 from veilgrid.node.intraday_replan import elapsed_interval_count, fix_elapsed_intervals
 from veilgrid.node.main import Planner, RunOptions
-from veilgrid.node.role import site_plan_json
+from veilgrid.node.role import stored_site
 from veilgrid.scenario.folders import open_scenario
 
 FIRST = PlanningRun(0.0, "2026-06-01")
@@ -93,10 +93,10 @@ def owner(tmp_path: Path) -> Settings:
     return read_settings(tmp_path / "grid" / "nodes" / "site-1.toml")
 
 
-def plan_of(day: Day, base_mva: float) -> list[dict[str, object]]:
+def plan_of(day: Day, base_mva: float) -> list[StoredSite]:
     setpoints = plan_central(day, Limits.of(day.network)).setpoints
     return [
-        site_plan_json(site, x, base_mva, payment=0.0, cost_alone=0.0)
+        stored_site(site, x, base_mva, payment=0.0, cost_alone=0.0)
         for site, x in zip(day.sites, setpoints, strict=True)
     ]
 
@@ -118,10 +118,10 @@ def test_a_battery_begins_the_day_where_the_last_one_left_it(owner: Settings) ->
     sites = plan_of(day, base_mva)
     store_plan(first, sites)
     left = {
-        device["device"]: device["energy_mwh"][-1]
+        device.device: device.energy_mwh[-1]
         for site in sites
-        for device in site["devices"]  # type: ignore[attr-defined]
-        if "energy_mwh" in device
+        for device in site.devices
+        if device.energy_mwh
     }
     assert set(left) == {"battery-village", "heat-village"}
     second = snapshot_at_gate_closure(owner, SECOND)
@@ -154,22 +154,22 @@ def test_the_rest_of_a_day_is_planned_from_what_was_measured(owner: Settings) ->
     store_plan(first, sites)
     again = PlanningRun(3.0, FIRST.day, "14:00")
     name = battery(first).name
-    (before,) = [d for s in sites for d in s["devices"] if d["device"] == name]  # type: ignore[attr-defined]
-    held = max(before["energy_mwh"][13] - 0.1, 0.0)
+    (before,) = [d for s in sites for d in s.devices if d.device == name]
+    held = max(before.energy_mwh[13] - 0.1, 0.0)
     own = owner.owner_folder / FIRST.day
     own.mkdir()
     (own / "energy.csv").write_text(f"device,energy_mwh\n{name},{held}\n")
     rest, _ = opened(snapshot_at_gate_closure(owner, again))
     assert elapsed_interval_count(rest.horizon, "14:00") == 14
     later = plan_of(rest, base_mva)
-    (after,) = [d for s in later for d in s["devices"] if d["device"] == name]  # type: ignore[attr-defined]
-    assert after["p_mw"][:14] == pytest.approx(before["p_mw"][:14], abs=1e-6)
+    (after,) = [d for s in later for d in s.devices if d.device == name]
+    assert after.p_mw[:14] == pytest.approx(before.p_mw[:14], abs=1e-6)
     device = battery(first)
-    power = after["p_mw"][14]
+    power = after.p_mw[14]
     change = (
         -power * device.charge_efficiency if power < 0 else -power / device.discharge_efficiency
     )
-    assert after["energy_mwh"][14] == pytest.approx(held + change, abs=1e-5)
+    assert after.energy_mwh[14] == pytest.approx(held + change, abs=1e-5)
 
 
 def test_a_failed_day_is_planned_again_when_all_increment_the_run_number(
@@ -202,11 +202,11 @@ def test_meters_are_settled_at_the_stated_price_and_payments_sum_to_zero(owner: 
     store_plan(first, sites)
     buses = [str(site.name) for site in day.sites]
     flowed = {
-        name: (np.asarray(one["kept"]["load_p"]) - site.inject_p @ np.asarray(one["kept"]["x"]))  # type: ignore[index]
+        name: (np.asarray(one.solution.load_p) - site.inject_p @ np.asarray(one.solution.x))
         * base_mva
         for name, one, site in zip(buses, sites, day.sites, strict=True)
     }
-    exact = settle_day(day, msgspec.convert(sites, list[StoredSite]), flowed, base_mva, 10.0)
+    exact = settle_day(day, sites, flowed, base_mva, 10.0)
     assert [one["deviation_payment"] for one in exact["sites"]] == [0.0] * len(buses)
     flowed["farm"][3] += 0.2
     flowed["mill"][3] -= 0.1
@@ -230,7 +230,7 @@ def test_meters_are_settled_at_the_stated_price_and_payments_sum_to_zero(owner: 
         settle_past_days(priced, out / "other")
 
 
-def _agreed(owner: Settings, turn: PlanningRun) -> list[dict[str, object]]:
+def _agreed(owner: Settings, turn: PlanningRun) -> list[StoredSite]:
     settings = snapshot_at_gate_closure(owner, turn)
     sites = plan_of(*opened(settings))
     store_plan(settings, sites)
@@ -306,9 +306,9 @@ def test_devices_follow_the_newest_plan_and_their_reports_go_into_the_next(owner
         forecast = {"start": "2026-06-02T12:00+02:00", "minutes": 60, "kw": [77]}
         assert device.post(f"/{sun}/forecast/set", json=forecast).status_code == 200
     again = PlanningRun(3.0, FIRST.day, "14:00")
-    assert read_measured_energy(snapshot_at_gate_closure(owner, again).data_folder) == {name: 0.321}
+    assert run_snapshot(snapshot_at_gate_closure(owner, again)).measured_mwh == {name: 0.321}
     newest = _agreed(owner, again)
-    assert last_plan(owner, FIRST.day, SECOND) == msgspec.convert(newest, list[StoredSite])
+    assert last_plan(owner, FIRST.day, SECOND) == newest
     _agreed(owner, SECOND)
     assert plans(evening) != before
     assert plans(evening)[0].interval(evening) == 18

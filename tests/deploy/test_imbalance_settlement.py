@@ -15,7 +15,7 @@ from veilgrid.errors import InputError
 from veilgrid.home.day_files import plan_files, snapshot_at_gate_closure, store_plan
 from veilgrid.node import imbalance_settlement
 from veilgrid.node.imbalance_settlement import settle_past_days, settling_in_background
-from veilgrid.node.role import site_plan_json
+from veilgrid.node.role import stored_site
 from veilgrid.plan.settlement import deviation_payment
 from veilgrid.scenario.folders import open_scenario
 
@@ -49,7 +49,7 @@ def site(tmp_path):
     settings = read_settings(tmp_path / "grid" / "nodes" / "site-1.toml")
     base_mva = scenario.network.base_mva
     sites = [
-        site_plan_json(s, s.uncontrolled, base_mva, payment=0.0, cost_alone=0.0) for s in day.sites
+        stored_site(s, s.uncontrolled, base_mva, payment=0.0, cost_alone=0.0) for s in day.sites
     ]
     store_plan(snapshot_at_gate_closure(settings, PlanningRun(0.0, DAY)), sites)
     (settings.owner_folder / DAY).mkdir()

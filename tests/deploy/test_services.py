@@ -32,15 +32,16 @@ from veilgrid.errors import InputError
 from veilgrid.forecast.export import forecast_day
 from veilgrid.forecast.rolling import extend_scenario
 from veilgrid.home.controller import Controller
-from veilgrid.home.day_files import read_forecast_errors, snapshot_at_gate_closure, store_plan
+from veilgrid.home.day_files import snapshot_at_gate_closure, store_plan
 from veilgrid.home.devices.agent import StoredPlans
 from veilgrid.home.devices.mqtt_topics import LiveSetpoint
 from veilgrid.home.devices.readings import parse_site_message
 from veilgrid.home.meters import MeterHistory
 from veilgrid.home.planned_day import load_planned_day
 from veilgrid.home.services.site_readings import load_local_readings
+from veilgrid.home.snapshots import run_snapshot
 from veilgrid.node.intraday_replan import fix_elapsed_intervals
-from veilgrid.node.role import site_plan_json
+from veilgrid.node.role import stored_site
 from veilgrid.node.runner import _device_tasks
 from veilgrid.scenario.folders import open_scenario, save_scenario
 from veilgrid.tables.reader import Diagnostics
@@ -118,7 +119,7 @@ def test_the_bid_is_the_forecast_that_the_history_folder_gives(site: Settings) -
     loads = open_scenario(closed.data_folder).load_p_mw
     assert loads == pytest.approx(expected.scenario.load_p_mw)
     row = [bus.name for bus in typical.network.buses].index("home-2")
-    errors = read_forecast_errors(closed.data_folder)["home-2"]
+    errors = run_snapshot(closed).errors["home-2"]
     assert errors.any()
     assert errors == pytest.approx(expected.net_errors[row])
 
@@ -175,7 +176,7 @@ def store_plans(site: Settings, hour: int, buses: tuple[str, ...] = ("home-1",))
     scenario = open_scenario(closed.data_folder)
     base_mva, money = scenario.network.base_mva, {"payment": 0, "cost_alone": 0}
     models = [model for model in scenario.day().sites if model.name in buses]
-    store_plan(closed, [site_plan_json(m, m.uncontrolled, base_mva, **money) for m in models])
+    store_plan(closed, [stored_site(m, m.uncontrolled, base_mva, **money) for m in models])
     return scenario.horizon.local_time(hour).timestamp()
 
 
@@ -388,7 +389,7 @@ def test_a_replan_starts_from_the_stored_energy_of_live_readings(site: Settings)
     scenario = open_scenario(closed.data_folder)
     home = next(model for model in scenario.day().sites if model.name == "home-1")
     base_mva, now_s = scenario.network.base_mva, scenario.horizon.local_time(1).timestamp()
-    store_plan(closed, [site_plan_json(home, home.uncontrolled, base_mva, payment=0, cost_alone=0)])
+    store_plan(closed, [stored_site(home, home.uncontrolled, base_mva, payment=0, cost_alone=0)])
 
     def publish(kwh: float) -> None:
         controller = Controller(site, lambda: now_s)
@@ -433,7 +434,7 @@ def test_a_stored_envelope_limits_the_controller_and_is_served(site: Settings, m
     scenario = open_scenario(closed.data_folder)
     home = next(model for model in scenario.day().sites if model.name == "home-1")
     base_mva, now_s = scenario.network.base_mva, scenario.horizon.local_time(13).timestamp()
-    store_plan(closed, [site_plan_json(home, home.uncontrolled, base_mva, payment=0, cost_alone=0)])
+    store_plan(closed, [stored_site(home, home.uncontrolled, base_mva, payment=0, cost_alone=0)])
     controller = Controller(site, lambda: now_s)
     controller.step()
     assert controller.take_envelope_summand(str(DAY)) is not None

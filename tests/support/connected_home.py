@@ -19,7 +19,7 @@ from veilgrid.home.connectors.connector import Connector
 from veilgrid.home.controller import Controller
 from veilgrid.home.day_files import snapshot_at_gate_closure, store_plan
 from veilgrid.home.member_data import open_member_data
-from veilgrid.node.role import site_plan_json
+from veilgrid.node.role import stored_site
 from veilgrid.scenario.folders import open_scenario
 
 ZONE = "Europe/Berlin"
@@ -68,7 +68,7 @@ def plan(settings: Settings, day: date, evening_price: float = 300.0) -> None:
     scenario = open_scenario(closed.data_folder)
     models = [model for model in scenario.day().sites if model.name in settings.me.buses]
     base_mva, money = scenario.network.base_mva, {"payment": 0, "cost_alone": 0}
-    store_plan(closed, [site_plan_json(m, m.uncontrolled, base_mva, **money) for m in models])
+    store_plan(closed, [stored_site(m, m.uncontrolled, base_mva, **money) for m in models])
 
 
 def pass_test(settings: Settings) -> None:

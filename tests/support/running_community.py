@@ -10,6 +10,7 @@ from datetime import datetime
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
+import msgspec
 import numpy as np
 import pandas as pd
 
@@ -25,7 +26,7 @@ from veilgrid.community.settings import Settings, read_settings
 from veilgrid.home.day_files import snapshot_at_gate_closure, store_plan
 from veilgrid.home.devices.mqtt_topics import LiveSetpoint
 from veilgrid.home.setpoint_file import SetpointFile
-from veilgrid.node.role import site_plan_json
+from veilgrid.node.role import stored_site
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.report.statements import save_bill
 from veilgrid.scenario.folders import open_scenario
@@ -97,8 +98,8 @@ class RunningCommunity:
             "payment": accounts[bus].payment / 1e6,
             "cost_alone": accounts[bus].cost_alone / 1e6,
         }
-        site = site_plan_json(plan.day.sites[bus], plan.outcome.setpoints[bus], base_mva, **money)
-        site["price"] = (plan.outcome.price_p[bus] / base_mva).tolist()
+        site = stored_site(plan.day.sites[bus], plan.outcome.setpoints[bus], base_mva, **money)
+        site = msgspec.structs.replace(site, price=(plan.outcome.price_p[bus] / base_mva).tolist())
         store_plan(snapshot_at_gate_closure(self.settings("anna-site"), turn, inputs), [site])
         payments = [
             {"site": account.site, "payment": account.payment / 1e6}
@@ -106,7 +107,7 @@ class RunningCommunity:
             if account.site not in left_out
         ]
         self.store_result("operator", turn, sites=payments, left_out=left_out)
-        self.store_result("anna-site", turn, sites=[site], left_out=left_out)
+        self.store_result("anna-site", turn, sites=[site.as_result()], left_out=left_out)
 
     def store_result(self, node: str, turn: PlanningRun, **result: object) -> None:
         path = self.settings(node).deployment_path.parent / "plans" / turn.run_id / f"{node}.json"

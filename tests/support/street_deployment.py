@@ -8,7 +8,6 @@ bills are the shipped protocols on secret shares. The plans are computed in the 
 forecasts that a site would make at gate closure. The backtest begins with the same stored energy.
 """
 
-import json
 import sys
 import tempfile
 import time
@@ -23,7 +22,7 @@ from veilgrid import backtest
 from veilgrid.backtesting.hardware import HARDWARE
 from veilgrid.backtesting.planning import GATE_CLOSURE_HOURS
 from veilgrid.community.billing.periods import period_of
-from veilgrid.community.state import DATA_SNAPSHOTS
+from veilgrid.community.settings import Settings
 from veilgrid.forecast.history import open_history
 from veilgrid.forecast.scenario_forecast import (
     ScenarioForecast,
@@ -31,10 +30,11 @@ from veilgrid.forecast.scenario_forecast import (
     measured_series,
     with_series,
 )
-from veilgrid.home.forecasts import LOAD, REACTIVE, error_key
-from veilgrid.home.planned_day import FORECAST_ERRORS_FILE
+from veilgrid.home import forecasts
+from veilgrid.home.forecasts import LOAD, REACTIVE, SiteForecast, error_key
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.study.community.community import Community, Setup
+from veilgrid.study.community.folder import VACANT_SITE
 from veilgrid.study.community.recording import Recording
 from veilgrid.study.community.simulation import quiet_processes
 
@@ -70,19 +70,19 @@ class ForecastStreet(Recording):
             readings_until=dict.fromkeys(measured_series(recorded), closure),
         )
 
-    def forecast(self, day: date) -> Scenario:
-        return with_series(self.day(day), measured_series(self._expected(day).scenario))
-
-    def error_samples(self, day: date, bus: str) -> bytes:
-        """Return the file of forecast errors that a site stores beside its bid."""
-        forecast = self._expected(day)
-        row = [str(each.name) for each in forecast.scenario.network.buses].index(bus)
-        samples = {
+    def forecast_site(self, settings: Settings, scenario: Scenario, _tables) -> SiteForecast:
+        """Return the backtest's forecast, since the meter histories begin only with the run."""
+        forecast, buses = self._expected(scenario.horizon.local_time(0).date()), settings.me.buses
+        if settings.node == VACANT_SITE:
+            return SiteForecast(scenario, {}, [], [])
+        own = measured_series(forecast.scenario.own_part(buses))
+        row = [str(each.name) for each in scenario.network.buses].index(bus := buses[0])
+        errors = {
             bus: forecast.net_errors[row],
             error_key(bus, LOAD): forecast.load_errors[row],
             error_key(bus, REACTIVE): forecast.reactive_errors[row],
         }
-        return json.dumps({key: values.tolist() for key, values in samples.items()}).encode()
+        return SiteForecast(with_series(scenario, own), errors, [], list(own))
 
 
 def battery_totals(community: Community, attribute: str) -> pd.Series:
@@ -109,18 +109,16 @@ def control_until(community: Community, end_s: float) -> None:
 def run_deployment(folder: Path, days: list[date], signal_period_s: float) -> pd.DataFrame:
     """Return each member's statements plus its wear, and its stored energy at the two ends."""
     street = ForecastStreet()
+    forecasts.forecast_site = street.forecast_site
     rules = {"billing_period": "day", "billing_wait_hours": 1, "network_fee": NETWORK_FEE}
     rules |= {"signal_period_s": signal_period_s}
     setup = Setup(founders=street.homes, rules=rules, hardware=HARDWARE["typical"], idle_s=_TICK_S)
     community = Community(folder, street, 0, setup)
-    community.run_until(street.time_s(days[0] - timedelta(1), 13.0))
-    store_errors(community, street, days[0])
     community.run_until(street.time_s(days[0]))
     first_kwh, fed_kwh = (battery_totals(community, key) for key in ("energy", "fed_kwh"))
     costs = pd.Series(0.0, street.homes)
     for day in days:
         began_s, followed = time.process_time(), community.signal_count
-        store_errors(community, street, day + timedelta(1))
         control_until(community, street.time_s(day + timedelta(1)))
         if day > days[0]:
             costs += statement_totals(community, day - timedelta(1))
@@ -146,12 +144,6 @@ def statement_totals(community: Community, day: date) -> pd.Series:
         assert (statement.missing, statement.totals.estimated_intervals) == ("", 0), statement
         totals[process.bus] = statement.total_cents / 100
     return pd.Series(totals)
-
-
-def store_errors(community: Community, street: ForecastStreet, day: date) -> None:
-    for process in community.members():
-        samples = street.error_samples(day, process.bus)
-        process.settings.state.save(DATA_SNAPSHOTS, samples, f"{day}/{FORECAST_ERRORS_FILE}")
 
 
 def main(day_count: int = 28, signal_period_s: int = 300) -> None:

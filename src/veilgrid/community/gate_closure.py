@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
+from functools import lru_cache
 from typing import Final, Protocol
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
@@ -135,5 +136,6 @@ def _runs_around(schedule: ScheduleSettings, now_s: float) -> Iterator[PlanningR
             yield PlanningRun(_timestamp(day, replan_from, zone), day.isoformat(), replan_from)
 
 
+@lru_cache(maxsize=64)  # A process asks for its runs at every wake.
 def _timestamp(day: date, text: str, zone: ZoneInfo) -> float:
     return datetime.combine(day, time.fromisoformat(text), zone).timestamp()

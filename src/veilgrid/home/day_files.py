@@ -8,14 +8,12 @@ last plan.
 """
 
 import hashlib
-import json
 import logging
-import shutil
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 import numpy as np
@@ -29,10 +27,8 @@ from veilgrid.community.log.records import is_run_by_operator
 from veilgrid.community.settings import Settings
 from veilgrid.community.state import DATA_SNAPSHOTS, PLANS
 from veilgrid.control.bid import with_sharing_rules
-from veilgrid.control.member_tariffs import with_supplier_prices
-from veilgrid.errors import CarriedEnergy, Finding, InputError, SetupError
+from veilgrid.errors import CarriedEnergy, Finding, InputError
 from veilgrid.feeds.day_tables import scenario_on, states_price_unit
-from veilgrid.files import PRIVATE_FOLDER, atomic_folder
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats, Network
 from veilgrid.grid.scenario_data import ScenarioData
@@ -50,6 +46,14 @@ from veilgrid.home.report_tables import (
     read_reports,
     read_states,
 )
+from veilgrid.home.snapshots import (
+    Snapshot,
+    find_snapshot,
+    run_snapshot,
+    save_snapshot,
+    save_tables,
+)
+from veilgrid.home.supplier_prices import with_own_prices
 from veilgrid.home.telemetry import apply_reports
 from veilgrid.plan.carry_over import with_initial_energy
 from veilgrid.scenario.discovery import unused_files
@@ -59,17 +63,17 @@ from veilgrid.scenario.scenario import Scenario
 from veilgrid.tables.reader import Diagnostics
 
 ENERGY_FILE: Final = "energy.csv"
-_PLANS_FOLDER, _SNAPSHOTS_FOLDER, _MEASURED_FILE = "plans", "data", "measured.json"
+_PLANS_FOLDER: Final = "plans"
+_SNAPSHOTS_FOLDER: Final = "data"
 NO_PLAN_FILE: Final = ".no-joint-plan"
 """Marks the snapshot of a run in which no joint plan met all limits."""
-_INPUTS_DIGEST_FILE: Final = ".inputs"
-FORECAST_ERRORS_FILE: Final = ".forecast-errors"
-KNOWN_SERIES_FILE: Final = ".known-series"
-_WARNINGS_FILE: Final = ".warnings"
 _DAY_MINUTES: Final = 1440
 _STATE_AGE_MAX_S: Final = 3600.0
 """A state that was reported longer than this before gate closure is not used."""
 _log = logging.getLogger("veilgrid.node")
+
+OpenFolder = Callable[[Path, tuple[str, ...] | None], Scenario]
+"""Reads the typical day of some buses, as `open_member_data` does."""
 
 
 def snapshot_at_gate_closure(
@@ -77,6 +81,7 @@ def snapshot_at_gate_closure(
     planning_run: PlanningRun,
     inputs: OperatorInputs | None = None,
     public: ScenarioData | None = None,
+    open_folder: OpenFolder = open_member_data,
 ) -> Settings:
     """Return the settings of a planning run, with a snapshot of the data that survives a restart.
 
@@ -87,59 +92,48 @@ def snapshot_at_gate_closure(
     ------
     InputError
         Lists all errors in the process's data folder.
-    SetupError
-        The snapshot cannot be written.
+    StateError
+        The snapshot cannot be read or written.
     """
     run_settings = replace(settings, planning_run=planning_run)
     has_private_data = bool(settings.deployment.public_parameters_file)
     if has_private_data and settings.me.role != "site":
         return run_settings
-    target = settings.state_folder / _SNAPSHOTS_FOLDER / planning_run.run_id
-    inputs_digest = (
-        b"" if inputs is None else hashlib.sha256(msgspec.msgpack.encode(inputs)).digest()
-    )
-    if (
-        inputs_digest
-        and (target / _INPUTS_DIGEST_FILE).is_file()
-        and (target / _INPUTS_DIGEST_FILE).read_bytes() != inputs_digest
-    ):
-        shutil.rmtree(target)  # It was taken before the parties had fixed the inputs.
-        settings.state.delete(PLANS, planning_run.run_id)
-    if not target.is_dir():
-        data_folder = settings.data_folder if has_private_data else Path(settings.scenario)
-        scenario = read_day(settings, data_folder, planning_run, inputs)
-        warnings = [str(warning) for warning in needing_attention(scenario.remarks)]
-        scenario, measured, errors, known_series = _prepare_site_data(
-            settings, scenario, data_folder, planning_run, inputs
-        )
-        if public is not None:
-            scenario = _on_network(scenario, public.network, settings.me.buses)
-            scenario = with_supplier_prices(scenario, public, settings.me.buses)
-        for warning in dict.fromkeys(scenario.remarks):
-            _log.info("%s: %s", planning_run.name, warning)
-        try:
-            target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            with atomic_folder(target, mode=PRIVATE_FOLDER) as staging_folder:
-                scenario.write(staging_folder)
-                (staging_folder / _MEASURED_FILE).write_text(json.dumps(measured), encoding="utf-8")
-                if errors:
-                    samples = {bus: values.tolist() for bus, values in errors.items()}
-                    (staging_folder / FORECAST_ERRORS_FILE).write_text(
-                        json.dumps(samples), encoding="utf-8"
-                    )
-                if known_series:
-                    (staging_folder / KNOWN_SERIES_FILE).write_text(
-                        json.dumps(known_series), encoding="utf-8"
-                    )
-                if warnings and has_private_data:
-                    (staging_folder / _WARNINGS_FILE).write_text(
-                        json.dumps(warnings), encoding="utf-8"
-                    )
-                if inputs_digest:
-                    (staging_folder / _INPUTS_DIGEST_FILE).write_bytes(inputs_digest)
-        except OSError as error:
-            raise SetupError(f"{target} cannot be written ({error.strerror})") from None
-    return replace(run_settings, snapshot_folder=target)
+    state, run_id = settings.state, planning_run.run_id
+    snapshot, digest = find_snapshot(state, run_id), b""
+    if inputs is not None:
+        digest = hashlib.sha256(msgspec.msgpack.encode(inputs)).digest()
+        if snapshot is not None and snapshot.inputs_digest not in (b"", digest):
+            state.delete(PLANS, run_id)  # It was taken before the parties had fixed the inputs.
+            state.delete(DATA_SNAPSHOTS, run_id)
+            snapshot = None
+    if snapshot is None:
+        snapshot = _take_snapshot(settings, planning_run, inputs, public, open_folder)
+        save_snapshot(state, run_id, replace(snapshot, inputs_digest=digest))
+    if settings.disk is None:  # Nothing can open a folder on a disk in memory.
+        save_tables(state, run_id, snapshot.bid)
+    return replace(run_settings, snapshot_folder=state.path(DATA_SNAPSHOTS, run_id))
+
+
+def _take_snapshot(
+    settings: Settings,
+    planning_run: PlanningRun,
+    inputs: OperatorInputs | None,
+    public: ScenarioData | None,
+    open_folder: OpenFolder,
+) -> Snapshot:
+    has_private_data = bool(settings.deployment.public_parameters_file)
+    data_folder = settings.data_folder if has_private_data else Path(settings.scenario)
+    day = read_day(settings, data_folder, planning_run, inputs, open_folder)
+    snapshot = _prepare_site_data(settings, day, data_folder, planning_run, inputs)
+    bid = snapshot.bid
+    if public is not None:
+        bid = _on_network(bid, public.network, settings.me.buses)
+    bid = with_own_prices(settings, bid, public)
+    for warning in dict.fromkeys(bid.remarks):
+        _log.info("%s: %s", planning_run.name, warning)
+    warnings = needing_attention(day.remarks) if has_private_data else []
+    return replace(snapshot, bid=bid, warnings=tuple(map(str, warnings)))
 
 
 def _on_network(scenario: Scenario, network: Network, own_buses: Collection[str]) -> Scenario:
@@ -162,15 +156,16 @@ def _on_network(scenario: Scenario, network: Network, own_buses: Collection[str]
 
 def data_warnings(settings: Settings) -> list[str]:
     """Return the warnings about a community member's files, from a planning run's snapshot."""
-    folder = settings.snapshot_folder
-    if folder is None or not (folder / _WARNINGS_FILE).is_file():
-        return []
-    warnings: list[str] = json.loads((folder / _WARNINGS_FILE).read_bytes())
-    return warnings
+    snapshot = run_snapshot(settings)
+    return [] if snapshot is None else list(snapshot.warnings)
 
 
 def read_day(
-    settings: Settings, data_folder: Path, planning_run: PlanningRun, inputs: OperatorInputs | None
+    settings: Settings,
+    data_folder: Path,
+    planning_run: PlanningRun,
+    inputs: OperatorInputs | None,
+    open_folder: OpenFolder = open_member_data,
 ) -> Scenario:
     """Return a day as the files describe it, with a warning for everything that is not used.
 
@@ -181,7 +176,7 @@ def read_day(
     """
     day_folder = data_folder / planning_run.day
     files, is_private = _files_in(day_folder), bool(settings.deployment.public_parameters_file)
-    typical = open_member_data(data_folder, settings.me.buses if is_private else None)
+    typical = open_folder(data_folder, settings.me.buses if is_private else None)
     scenario = (
         _without_daily_inputs(settings, typical, planning_run, files)
         if inputs is None
@@ -221,13 +216,13 @@ def _files_in(folder: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in folder.glob("[!.~]*") if path.is_file()}
 
 
-def store_plan(settings: Settings, sites: list[dict[str, Any]]) -> None:
+def store_plan(settings: Settings, sites: list[StoredSite]) -> None:
     """Store the plan of a run, because the next day starts from its final stored energy."""
     if settings.planning_run is not None and settings.me.role == "site":
         settings.state.save(PLANS, sites, settings.planning_run.run_id)
 
 
-def store_standalone_plan(settings: Settings, sites: list[dict[str, Any]]) -> None:
+def store_standalone_plan(settings: Settings, sites: list[StoredSite]) -> None:
     """Store what the sites have planned alone.
 
     Live control makes its own stand-alone schedule; without it, devices follow a stored plan.
@@ -299,8 +294,8 @@ def _prepare_site_data(
     data_folder: Path,
     planning_run: PlanningRun,
     inputs: OperatorInputs | None,
-) -> tuple[Scenario, dict[str, float], dict[str, Floats], list[tuple[str, str]]]:
-    """Return the bid, measured energies in MWh, and the forecast's errors and known series."""
+) -> Snapshot:
+    """Return a day with its forecast, its devices' reports and the community's sharing rules."""
     day_folder = data_folder / planning_run.day
     files = _files_in(day_folder)
     errors: dict[str, Floats] = {}
@@ -344,7 +339,9 @@ def _prepare_site_data(
     if inputs is not None:
         scenario = with_sharing_rules(scenario, announced_rules(inputs), settings.me.buses)
     measured_mwh = {name: state.energy_mwh for name, state in (supplied | recent).items()}
-    return scenario, measured_mwh, errors, known_series
+    return Snapshot(
+        bid=scenario, measured_mwh=measured_mwh, errors=errors, known_series=tuple(known_series)
+    )
 
 
 def _without_daily_inputs(
@@ -430,16 +427,3 @@ def _is_recent(state: DeviceState, planning_run: PlanningRun) -> bool:
 def reports_folder(settings: Settings) -> Path:
     """Return the folder in which a site process keeps its devices' reports."""
     return settings.state_folder / "reports"
-
-
-def read_forecast_errors(folder: Path) -> dict[str, Floats]:
-    """Return the error samples of the buses that were planned with a forecast, from a snapshot."""
-    path = folder / FORECAST_ERRORS_FILE
-    samples = json.loads(path.read_bytes()) if path.exists() else {}
-    return {bus: np.array(values) for bus, values in samples.items()}
-
-
-def read_measured_energy(folder: Path) -> dict[str, float]:
-    """Return the devices' stored energy at gate closure in MWh, from a run's snapshot."""
-    energies: dict[str, float] = json.loads((folder / _MEASURED_FILE).read_bytes())
-    return energies

@@ -1,6 +1,5 @@
 """One day's plan of a site process, read from its state for :mod:`veilgrid.control.day_ahead`."""
 
-import json
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -22,15 +21,14 @@ from veilgrid.control.terms import SharingRules
 from veilgrid.forecast.profiles import HISTORY_DAYS
 from veilgrid.forecast.scenario_forecast import SeriesKey, measured_series
 from veilgrid.grid.network import Floats
-from veilgrid.home.day_files import KNOWN_SERIES_FILE, NO_PLAN_FILE
+from veilgrid.home.day_files import NO_PLAN_FILE
 from veilgrid.home.devices.mqtt_topics import unique_labels
 from veilgrid.home.forecasts import LOAD, REACTIVE, error_key
-from veilgrid.scenario.load import FILES
+from veilgrid.home.snapshots import load_snapshot
 from veilgrid.scenario.scenario import Scenario
 
 LINES_SUFFIX: Final = "\x1flines"
 """Marks the stored envelope of a bus without its share of the substation's limits."""
-FORECAST_ERRORS_FILE: Final = ".forecast-errors"
 _RECENT_RUN_COUNT: Final = 64
 
 
@@ -126,8 +124,8 @@ def controlled_runs(state: StateStore) -> list[tuple[str, float | None]]:
 def load_planned_day(settings: Settings, run_id: str) -> PlannedDay:
     """Read one of the :func:`controlled_runs`."""
     state, deployment = settings.state, settings.deployment
-    files = {name: state.load(DATA_SNAPSHOTS, bytes, f"{run_id}/{name}") for name in FILES}
-    bid = Scenario.from_files({name: data for name, data in files.items() if data is not None})
+    snapshot = load_snapshot(state, run_id)
+    bid, errors = snapshot.bid, snapshot.errors
     horizon, base_mva, problem = bid.horizon, bid.network.base_mva, bid.day()
     names = [str(site.name) for site in problem.sites]
     labels = dict(zip(names, unique_labels(names), strict=True))
@@ -154,10 +152,7 @@ def load_planned_day(settings: Settings, run_id: str) -> PlannedDay:
         limits = network_limits(daily_inputs)
         day.needs_envelopes = limits is not None and needs_envelopes(limits)
         day.exchange_limits = ExchangeLimits(*np.array(exchange_limits_mw(daily_inputs)) / base_mva)
-    samples = state.load(DATA_SNAPSHOTS, bytes, f"{run_id}/{FORECAST_ERRORS_FILE}") or b"{}"
-    errors = {key: np.array(values) for key, values in json.loads(samples).items()}
-    listed = state.load(DATA_SNAPSHOTS, bytes, f"{run_id}/{KNOWN_SERIES_FILE}") or b"[]"
-    known = {(table, name) for table, name in json.loads(listed)}
+    known = set(snapshot.known_series)
     known |= {key for key, values in measured_series(bid).items() if values.any()}
     zeros = np.zeros((HISTORY_DAYS, horizon.interval_count))
     for bus, entry in zip(buses, entries, strict=True):

@@ -27,10 +27,10 @@ from veilgrid.errors import Finding, InputError, VeilgridError
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
 from veilgrid.home.day_files import plan_files
+from veilgrid.home.snapshots import load_snapshot
 from veilgrid.pki import write_private
 from veilgrid.plan.settlement import MICRO, deviation_payment
 from veilgrid.scenario.discovery import match_files
-from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.for_date import READINGS_FILE, is_readings_file
 from veilgrid.scenario.meters.model import MeterOptions
 from veilgrid.scenario.meters.reader import read_meters
@@ -102,7 +102,7 @@ def settle_past_days(settings: Settings, out: Path) -> list[Path]:
         newest = max(file.stat().st_mtime for file in (*files, plan_path))
         if path.exists() and path.stat().st_mtime >= newest:
             continue
-        scenario = open_scenario(data_folder)
+        scenario = load_snapshot(settings.state, data_folder.name).bid
         plan = load_plan(settings.state, plan_path.stem) or []
         diagnostics = Diagnostics()
         try:

@@ -14,8 +14,9 @@ from veilgrid.grid.day import Day
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
-from veilgrid.home.day_files import last_plan, read_measured_energy
+from veilgrid.home.day_files import last_plan
 from veilgrid.home.devices.stored_energy import live_energy_mwh
+from veilgrid.home.snapshots import load_snapshot
 
 _STORAGE_ROW_KINDS: Final = ("stored energy", "stored heat")
 
@@ -30,7 +31,7 @@ def fix_elapsed_intervals(settings: Settings, day: Day, base_mva: float) -> Day:
         return day
     stored = last_plan(settings, planning_run.day, planning_run)
     solutions = {site.site: site.solution for site in stored}
-    measured = read_measured_energy(settings.data_folder)
+    measured = load_snapshot(settings.state, planning_run.run_id).measured_mwh
     if settings.deployment.service_offset:
         measured |= live_energy_mwh(settings, planning_run)
     elapsed_count = elapsed_interval_count(day.horizon, planning_run.replan_from)

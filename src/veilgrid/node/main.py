@@ -37,6 +37,7 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.lindistflow import describe_row
 from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.home.day_files import (
+    OpenFolder,
     data_warnings,
     has_joint_plan,
     mark_infeasible,
@@ -45,6 +46,8 @@ from veilgrid.home.day_files import (
     store_standalone_plan,
     tariff_warnings,
 )
+from veilgrid.home.member_data import open_member_data
+from veilgrid.home.snapshots import load_snapshot
 from veilgrid.masked.messages import DayClosed, DayResult, StepEnded
 from veilgrid.node.health import StatusRegistry
 from veilgrid.node.role import ProcessRole
@@ -55,7 +58,6 @@ from veilgrid.pki import write_private
 from veilgrid.runtime.driver import EXIT_BUG, run_guarded
 from veilgrid.runtime.listener import Listener
 from veilgrid.runtime.node import until_fatal
-from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.sealed.ledger.record import has_passed_power_flow
 from veilgrid.tables.diagnostics import format_names
@@ -235,7 +237,8 @@ class DayRunner:
         reason = _infeasibility(self._last_outcome, role.buses)
         keeps_earlier_plan = bool(reason) and has_joint_plan(self.settings)
         sites = role.read_plans() if is_ended and not keeps_earlier_plan else []
-        plans = _published(sites)
+        accounts = role.read_accounts() if is_ended else []
+        plans = [*(site.as_result() for site in sites), *accounts]
         self.result = _result_json(self.settings, role.protocol.day, self._last_outcome, plans)
         if reason:
             self.result["reason"] = reason
@@ -245,7 +248,7 @@ class DayRunner:
             return
         # Devices follow the stored plan, and the next day starts from its end.
         if is_usable_plan(self._last_outcome) or _status(self._last_outcome) == "iteration_limit":
-            store_plan(self.settings, [site for site in sites if "kept" in site])
+            store_plan(self.settings, [site for site in sites if site.solution is not None])
         elif reason and not keeps_earlier_plan:
             store_standalone_plan(self.settings, sites)
         else:
@@ -293,6 +296,7 @@ class Planner:
         self.result: dict[str, Any] = {}
         self._logged: set[str] = set()
         self._running_id = ""
+        self._open_folder: OpenFolder = open_member_data
 
     def output_folder(self, settings: Settings) -> Path:
         """Return the folder for result files."""
@@ -315,7 +319,7 @@ class Planner:
         if not source.source:
             return Reading(problem=f"the operator's {INPUTS_FILE} names no source")
         try:
-            reading = take_reading(source, quantity, folder, Scenario.of(typical), horizon)
+            reading = self._take_reading(source, quantity, folder, Scenario.of(typical), horizon)
         except Exception:  # noqa: BLE001 - one response must not end all parties at once
             _log.exception("the %s source has caused an unexpected error", quantity)
             return Reading(problem="the response has caused an unexpected error")
@@ -335,8 +339,8 @@ class Planner:
             deployment = run_deployment(inputs)
             me = next(entry for entry in deployment.process if entry.node == settings.node)
             settings = replace(settings, me=me, deployment=deployment)
-            snapshot = snapshot_at_gate_closure(settings, run, inputs, typical)
-            return make_declaration(open_scenario(snapshot.data_folder), me.buses)
+            snapshot_at_gate_closure(settings, run, inputs, typical, self._open_folder)
+            return make_declaration(load_snapshot(settings.state, run.run_id).bid, me.buses)
         except (VeilgridError, OSError) as error:
             self._log_once(logging.ERROR, f"{run.name}: {error}")
             return Declaration(()) if isinstance(error, InputError) else None
@@ -356,8 +360,9 @@ class Planner:
             return PlanResult(getattr(error, "exit_code", SetupError.exit_code), is_final=False)
         finally:
             self._running_id = ""
-            gc.unfreeze()  # Each run freezes its objects, whose cycles would otherwise pile up.
-            gc.collect()
+            if gc.get_freeze_count():  # A run freezes its objects, whose cycles would pile up.
+                gc.unfreeze()
+                gc.collect()
 
     def run_number(self) -> int:
         """Return the key ``run`` of the membership file; 0 while that is being edited."""
@@ -385,6 +390,11 @@ class Planner:
         reasons = "".join(f"; {reason}" for reason in self._registry.status.missing.values())
         _log.error("%s was not planned%s", run.name, reasons)
         self._registry.record_day_end(is_planned=False)
+
+    def _take_reading(
+        self, source: Source, quantity: Quantity, folder: Path, typical: Scenario, horizon: Horizon
+    ) -> Reading:
+        return take_reading(source, quantity, folder, typical, horizon)
 
     def _log_once(self, level: int, text: str) -> None:
         if text not in self._logged:
@@ -438,7 +448,9 @@ class Planner:
             self._registry.record_day_end(is_planned=False)
             self._write_result(settings, run, folder, "left_out", excluded[settings.node])
             return PlanResult(1)
-        settings = snapshot_at_gate_closure(settings, run, inputs, request.typical)
+        settings = snapshot_at_gate_closure(
+            settings, run, inputs, request.typical, self._open_folder
+        )
         self._registry.update(warnings=(*warnings, *data_warnings(settings)))
         if daily_inputs is not None and daily_inputs.no_joint_plan:
             return self._plan_alone(settings, run, folder, daily_inputs)
@@ -483,7 +495,7 @@ class Planner:
             if is_sealed_site and not has_joint_plan(settings):
                 plans = standalone_site_plans(settings)
                 store_standalone_plan(settings, plans)
-                sites = plans
+                sites = [plan.as_result() for plan in plans]
         except (VeilgridError, OSError) as error:  # This must not hide the abort.
             _log.error("%s: the sites cannot plan alone: %s", run.name, error)
         if sites or not (folder / f"{settings.node}.json").exists():  # Keep an earlier result.
@@ -499,7 +511,8 @@ class Planner:
         sites = standalone_site_plans(settings) if settings.me.role == "site" else []
         store_standalone_plan(settings, sites)
         self._registry.record_day_end(is_planned=not daily_inputs.is_reused)
-        self._write_result(settings, run, folder, "alone", daily_inputs.no_joint_plan, sites)
+        entries = [site.as_result() for site in sites]
+        self._write_result(settings, run, folder, "alone", daily_inputs.no_joint_plan, entries)
         return PlanResult(Unreachable.exit_code if daily_inputs.is_reused else 0)
 
     def _write_result(
@@ -513,7 +526,7 @@ class Planner:
     ) -> None:
         """Write a result file that gives the reason why this process has no joint plan."""
         identity = {"node": settings.me.node, "role": settings.me.role, "day": run.name}
-        self.result = {**identity, "status": status, "reason": reason, "sites": _published(sites)}
+        self.result = {**identity, "status": status, "reason": reason, "sites": list(sites)}
         self.result |= _notices(self._registry)
         path = folder / f"{settings.node}.json"
         try:
@@ -521,11 +534,6 @@ class Planner:
             write_private(path, json.dumps(self.result, indent=1).encode() + b"\n")
         except OSError as error:
             _log.error("%s cannot be written (%s)", path, error.strerror)
-
-
-def _published(sites: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Remove the key ``kept``: the solution vector, which only re-planning and control need."""
-    return [{key: value for key, value in site.items() if key != "kept"} for site in sites]
 
 
 def _by_site(settings: Settings, excluded_nodes: dict[str, str]) -> dict[str, str]:

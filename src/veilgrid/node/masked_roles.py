@@ -10,6 +10,7 @@ from typing import Any, Final
 import msgspec
 
 from veilgrid.admin.attested_roles import with_attestation
+from veilgrid.community.daily.stored_plan import StoredSite
 from veilgrid.community.settings import Settings
 from veilgrid.coordination.baselines import fix_run_time_and_conditional_decisions
 from veilgrid.grid.day import Day
@@ -24,7 +25,7 @@ from veilgrid.node.role import (
     attestation_provider,
     check_membership,
     ledger_membership,
-    site_plan_json,
+    stored_site,
     with_ordering_engine,
 )
 from veilgrid.node.serve import ProtocolSpec
@@ -68,7 +69,7 @@ def build_masked_role(settings: Settings, day: Day, base_mva: float) -> ProcessR
     return ProcessRole(protocol, read_plans=lambda: _site_plans(machines[-1], base_mva))
 
 
-def _site_plans(machine: Any, base_mva: float) -> list[dict[str, Any]]:
+def _site_plans(machine: Any, base_mva: float) -> list[StoredSite]:
     """Read the plans of a process's sites from their local agents (the *edge devices*)."""
     view = machine.ledger.view
     payments = dict(view.settlement.payments) if view.settlement is not None else {}
@@ -80,7 +81,7 @@ def _site_plans(machine: Any, base_mva: float) -> list[dict[str, Any]]:
         amount = payments.get(client_of(bus))
         payment = None if amount is None else amount / 1e6
         plans.append(
-            site_plan_json(
+            stored_site(
                 device.site, x, base_mva, payment=payment, cost_alone=device.standalone_cost
             )
         )

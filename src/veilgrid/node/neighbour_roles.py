@@ -6,6 +6,7 @@ from typing import Any, Final
 import msgspec
 
 from veilgrid.admin.attested_roles import with_attestation
+from veilgrid.community.daily.stored_plan import StoredSite
 from veilgrid.community.deployment_file import DEFAULT_TIMEOUT_S
 from veilgrid.community.settings import Settings
 from veilgrid.coordination.neighbour.answer import MICRO
@@ -28,7 +29,7 @@ from veilgrid.node.role import (
     attestation_provider,
     check_membership,
     ledger_membership,
-    site_plan_json,
+    stored_site,
 )
 from veilgrid.node.serve import ProtocolSpec
 from veilgrid.secret import SystemRandomness
@@ -116,11 +117,11 @@ def _timeouts(settings: Settings) -> Timeouts:
     )
 
 
-def _site_plan(site: Site, base_mva: float) -> dict[str, Any]:
+def _site_plan(site: Site, base_mva: float) -> StoredSite:
     """Return the plan that a site carries out: the accepted one, or else its stand-alone plan."""
     result = site.ledger.view.result
     setpoints, payment = site.standalone, None
     if result is not None and result.payments and result.is_ac_passed:
         setpoints = site.setpoints
         payment = result.payments[site.roster.membership.buses.index(site.bus)] / MICRO
-    return site_plan_json(site.data.site, setpoints, base_mva, payment=payment, cost_alone=None)
+    return stored_site(site.data.site, setpoints, base_mva, payment=payment, cost_alone=None)

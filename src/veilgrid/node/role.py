@@ -13,6 +13,7 @@ from typing import Any, Final
 import numpy as np
 
 from veilgrid.attest.evidence import Provider
+from veilgrid.community.daily.stored_plan import StoredDevice, StoredSite, StoredSolution
 from veilgrid.community.settings import SCHEMES, ProcessEntry, Settings
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.grid.network import Floats
@@ -31,7 +32,9 @@ class ProcessRole:
     Attributes
     ----------
     read_plans
-        Returns the set-points, payment and cost of each site that the process may know.
+        Returns the set-points, payment and cost of each of the process's own sites.
+    read_accounts
+        Returns the operator's entry for each site, which has its payment.
     result_files
         Returns further result files, by the suffix of their names.
     buses
@@ -39,7 +42,8 @@ class ProcessRole:
     """
 
     protocol: ProtocolSpec
-    read_plans: Callable[[], list[dict[str, Any]]] = list
+    read_plans: Callable[[], list[StoredSite]] = list
+    read_accounts: Callable[[], list[dict[str, Any]]] = list
     result_files: Callable[[], dict[str, bytes]] = dict
     buses: Sequence[str] = ()
 
@@ -161,46 +165,36 @@ def attestation_provider(settings: Settings) -> Provider:
     return provider
 
 
-def site_plan_json(
+def stored_site(
     site: Site,
     x: Floats | None,
     base_mva: float,
     *,
     payment: float | None,
     cost_alone: float | None,
-) -> dict[str, Any]:
-    """Return one site's plan as a JSON object; ``x`` (variable,) is None if it is not known.
+) -> StoredSite:
+    """Return one site's plan; ``x`` (variable,) is None if it is not known.
 
-    ``cost_alone`` is the site's cost without coordination. The key ``kept`` is internal. It holds
-    the solution vector and the load, which the process needs to plan the rest of the day again.
+    ``cost_alone`` is the site's cost without coordination.
     """
-    plan: dict[str, Any] = {
-        "site": str(site.name),
-        "payment": None if payment is None else round(payment, 6),
-        "cost": None if x is None else site.cost(x),
-        "cost_alone": cost_alone,
-        "devices": [],
-    }
+    payment = None if payment is None else round(float(payment), 6)
+    cost_alone = None if cost_alone is None else float(cost_alone)
     if x is None:
-        return plan
-    arrays = {"x": np.asarray(x), "load_p": site.load_p, "load_q": site.load_q}
-    plan["kept"] = {name: values.tolist() for name, values in arrays.items()}
-    count = site.interval_count
+        return StoredSite(str(site.name), payment, None, cost_alone)
+    count, devices = site.interval_count, []
     for name in dict.fromkeys(span.device for span in site.spans):
         spans = [span for span in site.spans if span.device == name]
         columns = slice(spans[0].start, spans[-1].start + count)
-        power = np.asarray(site.inject_p[:, columns] @ x[columns]) * base_mva
-        device = {
-            "device": name,
-            "kind": spans[0].kind,
-            "p_mw": [round(float(p), 9) for p in power],
-        }
+        power_mw = np.asarray(site.inject_p[:, columns] @ x[columns]) * base_mva
+        energy_mwh = np.zeros(0)
         for span in spans:
             if span.group == "energy":
-                energy = x[span.start : span.start + count] * base_mva
-                device["energy_mwh"] = [round(float(e), 9) for e in energy]
-        plan["devices"].append(device)
-    return plan
+                energy_mwh = x[span.start : span.start + count] * base_mva
+        series = ([round(value, 9) for value in own.tolist()] for own in (power_mw, energy_mwh))
+        devices.append(StoredDevice(name, spans[0].kind, *series))
+    solution = StoredSolution(np.asarray(x).tolist(), site.load_p.tolist(), site.load_q.tolist())
+    cost = float(site.cost(x))
+    return StoredSite(str(site.name), payment, cost, cost_alone, devices, solution=solution)
 
 
 def run_name(settings: Settings, name: str) -> str:

@@ -5,11 +5,13 @@ process also reads the scenario of its own buses. Without that file, every proce
 scenario and keeps only the part that its role needs.
 """
 
+import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from veilgrid.community.daily.calendar import source_intervals
 from veilgrid.community.settings import Settings
+from veilgrid.community.state import RUN_PARAMETERS
 from veilgrid.control.bid import convex_bid
 from veilgrid.coordination.baselines import fix_standalone_decisions
 from veilgrid.coordination.public.public_day import PublicDay, standalone_cost, standalone_plans
@@ -19,6 +21,7 @@ from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
 from veilgrid.home.day_files import fixed_parameter_horizons, mark_infeasible
 from veilgrid.home.member_data import open_member_data
+from veilgrid.home.snapshots import run_snapshot
 from veilgrid.node.intraday_replan import fix_elapsed_intervals
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.sealed.public_parameters_file import PublicParametersFile, find_mismatches
@@ -77,7 +80,7 @@ def read_sealed_inputs(settings: Settings, *, is_alone: bool = False) -> SealedI
         return _select_inputs(settings, PublicParametersFile.of(scenario), day)
     path = str(settings.public_parameters_path)
     parameter_file = _at_clock_times(
-        settings, PublicParametersFile.decode(settings.read_public_parameters(), path)
+        settings, PublicParametersFile.decode(_read_parameters(settings), path)
     )
     if settings.me.role != "site":
         return SealedInputs(parameter_file, {}, {}, {})
@@ -89,7 +92,8 @@ def read_sealed_inputs(settings: Settings, *, is_alone: bool = False) -> SealedI
             [Finding(f"{settings.path}, key data", problem, "see `veilgrid help deploy`")]
         )
     folder = settings.data_folder
-    scenario = open_member_data(folder, settings.me.buses)
+    snapshot = run_snapshot(settings)
+    scenario = snapshot.bid if snapshot else open_member_data(folder, settings.me.buses)
     day = scenario.day()
     findings = [
         Finding(str(folder), problem, "only your numbers may differ from the public parameters")
@@ -103,6 +107,15 @@ def read_sealed_inputs(settings: Settings, *, is_alone: bool = False) -> SealedI
     except InputError:  # A forecast that exceeds the site's own limits must not end its control.
         mark_infeasible(settings)
         raise
+
+
+def _read_parameters(settings: Settings) -> bytes:
+    """Return the public parameters that the daily inputs give, or else those of the folder."""
+    run, digest = settings.planning_run, settings.deployment.public_parameters_sha256
+    stored = None if run is None else settings.state.load(RUN_PARAMETERS, bytes, run.run_id)
+    if stored is not None and hashlib.sha256(stored).hexdigest() == digest:
+        return stored
+    return settings.read_public_parameters()
 
 
 def _at_clock_times(

@@ -13,8 +13,11 @@ import time
 from collections.abc import Collection, Sequence
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from veilgrid.admin.attestation import PolicyVerifier, make_quote_function
 from veilgrid.admin.attested_roles import with_attestation
+from veilgrid.community.daily.stored_plan import StoredSite
 from veilgrid.community.log.records import is_run_by_operator
 from veilgrid.community.settings import Settings, parties_needed
 from veilgrid.coordination.public.float_bytes import decode_doubles, encode_doubles
@@ -33,7 +36,7 @@ from veilgrid.node.role import (
     nodes_with_role,
     run_name,
     session_name,
-    site_plan_json,
+    stored_site,
     with_ordering_engine,
 )
 from veilgrid.node.sealed_inputs import SealedInputs, read_sealed_inputs
@@ -203,7 +206,7 @@ def build_sealed_role(settings: Settings, excluded: Collection[str] = ()) -> Pro
     )
 
 
-def _site_plans(inputs: SealedInputs, outcome: SiteOutcome) -> list[dict[str, Any]]:
+def _site_plans(inputs: SealedInputs, outcome: SiteOutcome) -> list[StoredSite]:
     """Return the plan of each local site, with its price in currency/MWh if it took part."""
     if outcome.public["status"] == "infeasible":  # The set-points are only the last iterate.
         return _standalone_plans(inputs)
@@ -212,29 +215,30 @@ def _site_plans(inputs: SealedInputs, outcome: SiteOutcome) -> list[dict[str, An
         is_planned = bus in outcome.setpoints
         x = decode_doubles(outcome.setpoints[bus]) if is_planned else site.uncontrolled
         payment, standalone_cost = outcome.payments.get(bus), inputs.standalone_costs[bus]
-        plans.append(site_plan_json(site, x, base_mva, payment=payment, cost_alone=standalone_cost))
+        plan = stored_site(site, x, base_mva, payment=payment, cost_alone=standalone_cost)
         is_excluded = str(bus) in outcome.public["excluded"]
-        plans[-1]["fallback"] = is_excluded or outcome.public["status"] == "iteration_limit"
+        plan = replace(plan, fallback=is_excluded or outcome.public["status"] == "iteration_limit")
         if is_planned:
             price = decode_doubles(outcome.price_p[bus]) / (inputs.interval_hours * base_mva)
-            plans[-1]["price"] = [round(float(value), 6) for value in price]
+            plan = replace(plan, price=[round(float(value), 6) for value in price])
+        plans.append(plan)
     return plans
 
 
-def standalone_site_plans(settings: Settings) -> list[dict[str, Any]]:
+def standalone_site_plans(settings: Settings) -> list[StoredSite]:
     """Return the plan with which each local site does best against the tariff on its own."""
     return _standalone_plans(read_sealed_inputs(settings, is_alone=True))
 
 
-def _standalone_plans(inputs: SealedInputs) -> list[dict[str, Any]]:
+def _standalone_plans(inputs: SealedInputs) -> list[StoredSite]:
     base_mva, costs = inputs.parameter_file.base_mva, inputs.standalone_costs
-    return [
-        site_plan_json(
+    plans = (
+        stored_site(
             site, inputs.standalone_plans[bus], base_mva, payment=None, cost_alone=costs[bus]
         )
-        | {"fallback": True, "is_alone": True}
         for bus, site in inputs.sites.items()
-    ]
+    )
+    return [replace(plan, fallback=True, is_alone=True) for plan in plans]
 
 
 def _is_stop(outcome: Any) -> bool:
@@ -381,7 +385,7 @@ def _operator_role(
         is_abort=_is_stop,
         has_ended=lambda records: any(isinstance(record, final_type) for record in records),
     )
-    return ProcessRole(protocol, read_plans=plan, buses=inputs.buses)
+    return ProcessRole(protocol, read_accounts=plan, buses=inputs.buses)
 
 
 def _validator_role(settings: Settings, inputs: SealedInputs, day_config: DayConfig) -> ProcessRole:

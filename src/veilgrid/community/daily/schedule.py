@@ -187,7 +187,7 @@ class PlanningSchedule:
             return True
         if not result.is_final:
             return alarm.is_due(min(self._retry_s, alarm.now_s + RETRY_S))
-        if not result.code or self._rehearsal is not None:
+        if not result.code or last.has_left or self._rehearsal is not None:
             return False
         alarm.is_due(alarm.now_s + _RUN_NUMBER_POLL_S)
         return self._ports.run_number() > self._run_number

@@ -7,7 +7,6 @@ parameters of the secure computation the *register*.
 
 import contextlib
 import hashlib
-from collections import ChainMap
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import lru_cache, partial
@@ -114,12 +113,12 @@ def membership_changes(
     Whoever approves a new key may impersonate that member, whose input would then not help to hide
     the others in a sum.
     """
-    earlier = [
-        _site_keys(deployment) for deployment in _earlier_memberships(settings, planning_run)
-    ]
-    old, new = earlier[0], _site_keys(run_deployment(inputs))
+    earlier = map(_site_keys, _earlier_memberships(settings, planning_run))
+    old, new = next(earlier), _site_keys(run_deployment(inputs))
     # Leaving a member out of one run must not hide that its key is different afterwards.
-    last_known = ChainMap(*earlier)
+    last_known = old
+    while not new.keys() <= last_known.keys() and (keys := next(earlier, None)) is not None:
+        last_known = keys | last_known
     notices = [f"{node} has joined" for node in new if node not in old]
     notices += [f"{node} has left" for node in old if node not in new]
     if settings.me.role == "site" and settings.node not in new:

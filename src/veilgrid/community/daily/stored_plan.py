@@ -1,11 +1,13 @@
 """The plan that a site process stores for each run, and that its result file shows [deploy 5]."""
 
+from typing import Any
+
 import msgspec
 
 from veilgrid.community.state import PLANS, StateStore
 
 
-class StoredDevice(msgspec.Struct, frozen=True):
+class StoredDevice(msgspec.Struct, frozen=True, omit_defaults=True):
     """One device in a plan file; feed-in is positive."""
 
     device: str
@@ -57,6 +59,12 @@ class StoredSite(msgspec.Struct, frozen=True):
         if self.payment is None or self.cost is None or self.cost_alone is None:
             return None
         return self.cost_alone - self.cost - self.payment
+
+    def as_result(self) -> dict[str, Any]:
+        """Return the site as a result file shows it."""
+        entry: dict[str, Any] = msgspec.to_builtins(msgspec.structs.replace(self, solution=None))
+        optional = ("price", "is_alone", "kept")
+        return {key: value for key, value in entry.items() if value or key not in optional}
 
 
 def load_plan(state: StateStore, run_id: str) -> list[StoredSite] | None:

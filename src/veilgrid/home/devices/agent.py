@@ -28,8 +28,8 @@ from veilgrid.home.devices.site_signals import (
     read_envelopes,
     site_signals,
 )
+from veilgrid.home.snapshots import load_snapshot
 from veilgrid.home.telemetry import read_reports, write_reports
-from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import Scenario
 
 ScheduleProvider = Callable[[datetime], Sequence[Schedule]]
@@ -166,7 +166,7 @@ class StoredPlans:
         return list(cache.values())
 
     def _read(self, plan_path: Path, data_folder: Path) -> tuple[list[Schedule], list[SiteSignals]]:
-        scenario = open_scenario(data_folder)
+        scenario = load_snapshot(self._settings.state, data_folder.name).bid
         if plan_path.name == NO_PLAN_FILE:
             return self._unplanned(scenario), []
         sites = load_plan(self._settings.state, plan_path.stem) or []

@@ -21,7 +21,7 @@ from veilgrid.community.log.records import Operation
 from veilgrid.community.messages import Message
 from veilgrid.community.planning import PlanningService
 from veilgrid.community.process import WAKE, ProcessMachine
-from veilgrid.community.state import StateError
+from veilgrid.community.state import StateError, StateStore
 from veilgrid.machine import Effect, NodeId, Send, TimerFired
 from veilgrid.node.machines import open_context, operator_machine, party_machine, site_machine
 from veilgrid.runtime.simulator import FaultModel, World
@@ -35,9 +35,9 @@ from veilgrid.study.community.folder import (
 )
 from veilgrid.study.community.homes import Home, Homes
 from veilgrid.study.community.insider import Insider, lie_to_log
-from veilgrid.study.community.planner import ClearPlanner, ClearPorts
 from veilgrid.study.community.process import Process, SparseController
 from veilgrid.study.community.recording import Recording
+from veilgrid.study.community.stand_ins import SimulatedPlanner, StandIns
 
 _NETWORK: Final = FaultModel(delay_min_ns=2_000_000, delay_max_ns=30_000_000)
 _STEPS_PER_HOUR_MAX: Final = 200_000
@@ -105,8 +105,9 @@ class Community:
         self._start_s = recording.time_s(eve, GATE_CLOSURE_HOURS - 1.0)
         self.world = World({}, seed, _NETWORK, messages=Message)
         self.homes = Homes(recording, eve, setup.hardware, seed)
-        self.planner = ClearPlanner(recording, self.now_s, setup.has_control)
-        self.planner.results = folder / "plans" if setup.render else None
+        self.planner = StandIns(
+            recording, self.now_s, self._state_of, has_pages=setup.render is not None
+        )
         self.processes: dict[NodeId, Process] = {}
         self.insider: Insider | None = None
         self.violations: list[str] = []
@@ -230,7 +231,7 @@ class Community:
             lie_to_log(context.log, self.insider.alter_operation)
             if controller is not None:
                 controller.alter_offer = self.insider.alter_offer
-        ports, render = ClearPorts(self.planner, settings, on_plan), self.setup.render
+        ports, render = SimulatedPlanner(settings, self.planner, on_plan), self.setup.render
         archive: BillStore = process.bills
         if render is not None:
             archive = Archive(self.folder / "plans" / BILLS_FOLDER, render, settings.me)
@@ -268,6 +269,9 @@ class Community:
         self.processes[process.node] = process
         self.world.add(process.node, process.start)
         return process
+
+    def _state_of(self, node: str) -> StateStore:
+        return self.processes[NodeId(node)].settings.state
 
     def _home(self, process: Process) -> Home:
         return self.homes.advance(process.bus, self.now_s())

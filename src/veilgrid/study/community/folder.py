@@ -131,5 +131,6 @@ def write_process(
     (folder / "keys").mkdir(mode=0o700, exist_ok=True)
     save_signer(signer_of(node, seed), folder / "keys" / f"{node}.seed")
     if entry.buses:
-        own = recording.day(recording.first_day).own_part(entry.buses)
+        occupied = () if node == VACANT_SITE else entry.buses
+        own = recording.day(recording.first_day).own_part(occupied)
         write_template(folder, node, own.files())

@@ -88,11 +88,7 @@ class Recording:
         """Return a time for messages."""
         return f"{datetime.fromtimestamp(time_s, self._zone):%Y-%m-%d %H:%M:%S}"
 
-    def forecast(self, day: date) -> Scenario:
-        """Return a day as it is expected: like the day before."""
-        return self._build_day(day, days_back=1)
-
-    def _build_day(self, day: date, days_back: int = 0) -> Scenario:
-        number = ((day - self._source_day).days - days_back) % self._day_count
+    def _build_day(self, day: date) -> Scenario:
+        number = (day - self._source_day).days % self._day_count
         typical = take_intervals(self._source, number * self._per_day + np.arange(self._per_day))
         return move_to_horizon(typical, horizon_on(typical.horizon, str(day), self.zone_name))
