@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from tests.support.changing_community import ChangingCommunity, create_hosts
 from tests.support.community import Community, veilgrid
 from tests.support.free_ports import free_ports
-from veilgrid.admin.members.charter import with_new_bus
+from veilgrid.admin.members.charter import checked_change, with_new_bus
 from veilgrid.admin.members.descriptions import differences
 from veilgrid.admin.members.host import Host
 from veilgrid.admin.members.network import FLAT_LINE
@@ -321,7 +321,7 @@ def test_a_new_operator_takes_no_login_from_the_charter(community: ChangingCommu
     old, town = community.state().charters[0].charter, community.home / "town"
     source = b'source = "https://example.org"\ntoken_file = "keys/town-operator.seed"\n'
     files = old.files | {"inputs.toml": b"[buy]\n" + source + b"[requests]\n" + source}
-    change = ChangeCharter(Charter.of(old.deployment, old.buses, files), digest(old))
+    change = checked_change(community.state(), Charter.of(old.deployment, old.buses, files), "")
     community.approve({"id": Host.open(community.dso).propose(change).id}, "coop", "third")
     veilgrid("join", town, "--role", "operator", "--base-port", 4010)
     successor = community.call("charter", "replace", "coop", "operator", town / "town.request")

@@ -12,6 +12,7 @@ from veilgrid.community.daily.billing_rules import billing_rules, sharing_rules
 from veilgrid.community.settings import read_deployment
 from veilgrid.control.terms import SharingRules
 from veilgrid.errors import InputError
+from veilgrid.feeds.amounts import read_amounts
 from veilgrid.feeds.sources import read_inputs_file
 from veilgrid.scenario.folders import open_scenario
 
@@ -42,10 +43,10 @@ def test_the_options_reach_the_bill_and_the_control(run_init):
         ("operator",),
         0.9,
     )
-    assert sharing_rules(deployment) == SharingRules(
+    assert sharing_rules(deployment, read_amounts(deployment)) == SharingRules(
         price="dynamic", network_fee=0.02, key="hybrid", may_share_grid_energy=False
     )
-    rules = billing_rules(deployment)
+    rules = billing_rules(deployment, read_amounts(deployment))
     assert (rules["price_rule"], rules["shared_only"], rules["power_max_kw"]) == (
         "dynamic",
         True,
@@ -62,7 +63,10 @@ def test_no_settings_file_has_to_be_edited(run_init, tmp_path):
         *("--prices", "p.csv", "--surcharge", "18 ct/kWh", "--price-unit", "EUR/MWh"),
         *("--price-factor", 0.5, "--replan", "06:00", "--replan", "14:00", "--notice-days", 0),
     )
-    rules, buy = billing_rules(deployment), read_inputs_file(tmp_path / "dso" / "inputs.toml").buy
+    rules, buy = (
+        billing_rules(deployment, read_amounts(deployment)),
+        read_inputs_file(tmp_path / "dso" / "inputs.toml").buy,
+    )
     assert (rules["membership_fee"], rules["vat_percent"]) == (2, 19)
     assert (deployment.billing_period, deployment.billing_wait_hours) == ("week", 0)
     assert (deployment.replans, deployment.notice_days) == (("06:00", "14:00"), 0)
@@ -119,7 +123,7 @@ def test_grid_energy_is_billed_by_default_but_not_silently(
     run_init, choice, is_shared_only, is_warned
 ):
     deployment, warnings = run_init("--community-price", "dynamic", *choice)
-    assert billing_rules(deployment)["shared_only"] == is_shared_only
+    assert billing_rules(deployment, read_amounts(deployment))["shared_only"] == is_shared_only
     assert any("pays for that twice" in warning for warning in warnings) == is_warned
 
 

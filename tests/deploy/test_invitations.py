@@ -25,6 +25,7 @@ from veilgrid.admin.members.admission import (
     install_admission,
     make_admission,
 )
+from veilgrid.admin.members.charter import checked_change
 from veilgrid.admin.members.edited_rules import propose_installed
 from veilgrid.admin.members.host import Host, provisional_state
 from veilgrid.admin.members.invitations import (
@@ -39,7 +40,7 @@ from veilgrid.admin.members.port import Request, call_operator, sign
 from veilgrid.admin.members.service import check_edits
 from veilgrid.admin.preflight import check_files
 from veilgrid.community.log.folder import export, log_id, read_state
-from veilgrid.community.log.records import ChangeCharter, Charter, Found, Propose, digest
+from veilgrid.community.log.records import Charter, Found, Propose
 from veilgrid.community.settings import read_deployment, read_settings
 from veilgrid.errors import InputError, SetupError, Unreachable
 from veilgrid.feeds.mqtt import configured_broker
@@ -421,7 +422,7 @@ def test_a_routine_bundle_approves_nothing_that_is_unread_or_exposes_readings(
     def install(rows: str = "", start_day: str = "", **rules: str) -> str:
         files = {"members.csv": f"member,start,end\n{rows}\n".encode()} if rows else {}
         charter = Charter.of(replace(old.deployment, **rules), old.buses, old.files | files)
-        change = msgspec.msgpack.encode(ChangeCharter(charter, digest(old), start_day))
+        change = msgspec.msgpack.encode(checked_change(community.state(), charter, start_day))
         return veilgrid("join", community.home / "coop", write_bundles(community.dso, change)[1])
 
     for arguments, message in (

@@ -21,7 +21,7 @@ from click.testing import CliRunner
 import veilgrid
 from tests.support.billing_oracle import allocate_by_definition
 from tests.support.billing_service import BUSES, PARTIES, BillingService, buying_prices, horizon_of
-from veilgrid.admin.members.rules import check_charter
+from veilgrid.admin.members.rules import with_parsed_values
 from veilgrid.admin.operator import bill_operator, supply
 from veilgrid.admin.operator.meter_folder import MeterFolder
 from veilgrid.admin.operator.supply import plan_supply
@@ -352,7 +352,7 @@ def test_no_charter_is_approved_that_would_give_a_meter_twice_in_a_later_period(
     def check(rows):
         charter = template.log.state.charters[0].charter
         files = charter.files | {"members.csv": f"member,meter,start,end\n{rows}".encode()}
-        check_charter(msgspec.structs.replace(charter, files=files))
+        with_parsed_values(msgspec.structs.replace(charter, files=files), template.log.state)
 
     check("home-1,AT1,,2031-05-31\nhome-2,AT1,2031-06-01,\nhome-3,home-1,,\n")
     with pytest.raises(InputError, match="row 3: repeats at1 on days that row 2 covers"):

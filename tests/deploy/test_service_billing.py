@@ -21,9 +21,10 @@ from tests.support.billing_service import (
     readings_table,
 )
 from tests.support.web_client import application, get
+from veilgrid.admin.members.values import read_tables
 from veilgrid.admin.operator.bill_tables import SubstationMeter
-from veilgrid.community.billing.contracts import read_member_shares
-from veilgrid.community.log.records import ChangeCharter, Charter, Join, Leave, digest
+from veilgrid.community.billing.contracts import member_shares
+from veilgrid.community.log.records import ChangeCharter, Join, Leave, digest
 from veilgrid.errors import InputError
 from veilgrid.tables.reader import Diagnostics
 from veilgrid.web.processes import ProcessMonitor
@@ -254,9 +255,8 @@ def test_unlisted_unknown_and_unused_shares_are_reported(week):
     accounts, diagnostics = week.street.slots(DAYS[0])[0].job.accounts, Diagnostics()
 
     def shares(table, key="static"):
-        deployment = replace(week.street.settings("operator").deployment, sharing_key=key)
-        charter = Charter.of(deployment, (), {"shares.csv": table})
-        return list(read_member_shares(charter, accounts, diagnostics).values())
+        tables = read_tables({"shares.csv": table}, "EUR")
+        return list(member_shares(tables, key, accounts, diagnostics).values())
 
     assert shares(b"member,share\nhome-1,2\nhome2,1\n") == [2, 0, 0, 0, 0]
     assert shares(b"member,share\nhome-1,2\n", "pro-rata") == [1] * 5

@@ -4,6 +4,7 @@ import tarfile
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from tests.support.log_world import TODAY, TOMORROW, LogWorld
 from veilgrid.admin import founding
@@ -99,13 +100,28 @@ def test_the_operator_cannot_use_the_upgrade_to_add_a_process(home: Path) -> Non
     assert "the entry of extra" in problem_of(community, "coop-party")
 
 
-@pytest.mark.parametrize("name", ["inputs.toml", "public/buses.csv"])
-def test_no_party_approves_a_first_charter_with_an_unreadable_file(home, monkeypatch, name) -> None:
-    read = founding.installed_files
-    monkeypatch.setattr(founding, "installed_files", lambda own: read(own) | {name: b"\xff["})
+@pytest.mark.parametrize(
+    ("name", "content", "problem"),
+    [
+        ("inputs.toml", b"\xff[", "an invalid file"),
+        ("public/buses.csv", b"\xff[", "an invalid file"),
+        ("inputs.toml", b"retry_minutes = 7\n", "other values than this host reads"),
+    ],
+)
+def test_no_party_approves_a_first_charter_whose_files_do_not_give_its_values(
+    home, monkeypatch, name, content, problem
+) -> None:
+    honest = founding.founding_record
+
+    def record(own):
+        found = honest(own)
+        charter = replace(found.charter, files=found.charter.files | {name: content})
+        return replace(found, charter=charter)
+
+    monkeypatch.setattr(founding, "founding_record", record)
     community = start(home)
     assert not community.state().is_founded
-    assert "an invalid file" in problem_of(community, "coop-party")
+    assert problem in problem_of(community, "coop-party")
 
 
 def test_a_member_accepts_no_charter_that_differs_from_its_own_files(home: Path) -> None:

@@ -32,6 +32,7 @@ def test_it_keeps_its_log_members_and_bills_gets_the_new_rules_and_bills_again(t
         state = read_state(street.settings(node))
         assert state.rules_version == RULES_VERSION, node
         assert is_extension(stored, state)
+        assert state.conversions.keys() == {0, 1, 2}
         assert state.members == stored.members
         assert state.charters[-1].charter.deployment == stored.charters[-1].charter.deployment
 

@@ -23,6 +23,7 @@ from tests.support.community import veilgrid
 from tests.support.community_log import LocalLog
 from veilgrid.admin.founding import founding_record
 from veilgrid.admin.next_day import set_toml_keys
+from veilgrid.admin.old_charters import with_old_reader
 from veilgrid.admin.operator.bill_operator import OperatorBilling
 from veilgrid.billing.archive import load_revisions
 from veilgrid.billing.statements import Bill
@@ -147,7 +148,7 @@ class BillingService:
 
     def settings(self, node: str) -> Settings:
         folder = self.home / node.removesuffix("-site") if node.endswith("-site") else self.dso
-        return read_settings(folder / "nodes" / f"{node}.toml")
+        return with_old_reader(read_settings(folder / "nodes" / f"{node}.toml"))
 
     def nodes(self, *absent: str) -> list[str]:
         nodes = ["operator", *PARTIES, *(f"{name}-site" for name in self.members)]

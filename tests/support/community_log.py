@@ -1,9 +1,12 @@
 """The community's log without consensus, for tests of the services that read and write it."""
 
 from collections.abc import Callable
+from types import SimpleNamespace
 
+from veilgrid.admin.old_charters import read_old_charter
 from veilgrid.community.deployment_file import DeploymentFile
 from veilgrid.community.log.application import apply
+from veilgrid.community.log.folder import with_old_values
 from veilgrid.community.log.records import (
     RULES_VERSION,
     Charter,
@@ -19,9 +22,14 @@ from veilgrid.community.log.records import (
 )
 from veilgrid.community.log.view import LogState
 
+_OLD_READER = SimpleNamespace(read_old_charter=read_old_charter)
+
 
 class LocalLog:
-    """The real rules of the log, applied at once. It is founded with a membership file."""
+    """The real rules of the log, applied at once. It is founded with a membership file.
+
+    A charter without values gets them at once, as if the parties had converted it.
+    """
 
     def __init__(
         self,
@@ -50,6 +58,8 @@ class LocalLog:
             for party in self.state.parties():
                 self.state, _ = apply(self.state, party, Entry(now_s, Tick()))
         self.state, rejection = apply(self.state, sender, Entry(now_s, operation))
+        if self.state.is_founded and self.state.charters[0].charter.files:
+            self.state = with_old_values(_OLD_READER, self.state)
         return rejection
 
     def approve(self, change) -> None:

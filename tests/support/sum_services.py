@@ -25,6 +25,7 @@ from veilgrid.community.state import MemoryDisk
 from veilgrid.community.status import ServiceStatus
 from veilgrid.control.clearing import CURVE_LENGTH
 from veilgrid.control.policy import DAY_AHEAD_ROWS
+from veilgrid.feeds.amounts import read_amounts
 from veilgrid.grid.horizon import Horizon
 from veilgrid.home.controller import Summand
 from veilgrid.machine import START, Received, Send, SetTimer, TimerFired
@@ -172,6 +173,7 @@ class SumServices:
             limit_mw=(limit_mw,) * INTERVALS,
             estimated={},
             warnings=(),
+            amounts=read_amounts(self.deployment) if self.deployment.community_price else None,
         )
         record = DailyInputs(inputs=inputs, encoded_parameters=register, excluded={})
         for settings in self.settings.values():

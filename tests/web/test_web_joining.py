@@ -29,6 +29,7 @@ from veilgrid.community.log.view import Decision
 from veilgrid.community.state import BILLING_STATUS, FLEXIBILITY
 from veilgrid.control.flexibility.terms import DURATIONS_S
 from veilgrid.errors import SetupError
+from veilgrid.feeds.amounts import read_amounts
 from veilgrid.grid.horizon import Horizon
 from veilgrid.secret import Secret
 from veilgrid.web.app import create_home_app
@@ -211,7 +212,7 @@ def test_a_member_and_the_operator_are_told_whose_readings_a_bill_waits_for(comm
         members=(Member("home-1", 1.0, 0, 1),),
         buy=(0.3,),
         sell=(0.1,),
-        **billing_rules(period.deployment),
+        **billing_rules(period.deployment, read_amounts(period.deployment)),
     )
     job = BillJob(terms=terms, accounts={"home-1": Account("anna-site", "home-1")})
     member = dashboard(community.home / "anna", lambda: state.time_s)

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.community.daily.prices import day_terms
+from veilgrid.admin.members.values import parse_values
 from veilgrid.community.daily.sources import charter_inputs
 from veilgrid.community.deployment_file import PUBLIC_PARAMETERS_FILE, PUBLIC_SCENARIO_FOLDER
 from veilgrid.community.founding import (
@@ -25,7 +25,7 @@ from veilgrid.community.log.records import (
     Propose,
     is_run_by_operator,
 )
-from veilgrid.community.log.view import Enacted, LogState
+from veilgrid.community.log.view import LogState
 from veilgrid.community.process import Context, Service
 from veilgrid.community.rules_upgrade import check_supported
 from veilgrid.community.settings import INPUTS_FILE, Settings
@@ -72,8 +72,11 @@ def founding_record(settings: Settings) -> Found:
     keys = {entry.verify_key for entry in deployment.process}
     former = [entry for entry in known_members(settings) if entry.verify_key not in keys]
     names = {entry.node for entry in sites}
+    charter = Charter.of(deployment, buses, files)
+    if settings.me.role == "operator":
+        charter = msgspec.structs.replace(charter, values=parse_values(charter).encode())
     return Found(
-        Charter.of(deployment, buses, files),
+        charter,
         tuple(founder_join(entry) for entry in sites if not is_run_by_operator(entry.node)),
         tuple({e.node: founder_join(e) for e in former if e.node not in names}.values()),
     )
@@ -99,7 +102,7 @@ class Founding(Service):
                 is_genuine = state.processes()[proposal.proposer].role == "operator"
                 if is_genuine and isinstance(found := proposal.change, Found):
                     if key not in self._verdicts:
-                        verdict = disagreement(self._settings, found) or _file_problem(state, found)
+                        verdict = disagreement(self._settings, found) or _file_problem(found)
                         self._verdicts = {key: verdict}
                     problem = self._verdicts[key]
                     if not problem and self._settings.node not in proposal.approvers:
@@ -117,13 +120,17 @@ class Founding(Service):
         return f"the log rejects the files of this folder: {rejection}" if rejection else ""
 
 
-def _file_problem(state: LogState, found: Found) -> str:
+def _file_problem(found: Found) -> str:
     """Return why nobody could plan with the files of a founding record; empty if they can."""
-    founded = msgspec.structs.replace(state, charters=(Enacted(found.charter, "", 0, ()),))
     try:
         check_supported(found.charter)
-        day_terms(founded, founded.today)
+        values = parse_values(found.charter).encode()
         PublicParametersFile.decode(found.charter.files[PUBLIC_PARAMETERS_FILE], "the charter")
     except (VeilgridError, ValueError, KeyError, ArithmeticError, RecursionError) as error:
         return f"the operator has proposed a first charter with an invalid file: {str(error)!r}"
+    if found.charter.values not in (b"", values):  # An earlier release proposes none.
+        return (
+            "the operator has proposed a first charter with other values than this host reads from "
+            "its files; install the same release on both hosts"
+        )
     return ""

@@ -41,8 +41,8 @@ from veilgrid.admin.next_day import InputsOfProcess, write_public_scenario
 from veilgrid.admin.service_files import write_services
 from veilgrid.attest.policy import POLICY_HEADER, development_policy
 from veilgrid.attest.software import SoftwareProvider
-from veilgrid.community.billing.contracts import MEMBERS_FILE
 from veilgrid.community.deployment_file import (
+    MEMBERS_FILE,
     METER_FILES_FOLDER,
     PUBLIC_PARAMETERS_FILE,
     PUBLIC_SCENARIO_FOLDER,

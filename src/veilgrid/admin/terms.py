@@ -7,11 +7,13 @@ from dataclasses import dataclass
 from typing import Literal
 
 from veilgrid.billing.terms import PriceRule
-from veilgrid.community.billing.contracts import MEMBERS_FILE
 from veilgrid.community.daily.billing_rules import billing_rules
+from veilgrid.community.daily.charter_values import stored_values
+from veilgrid.community.deployment_file import MEMBERS_FILE
 from veilgrid.community.log.approvals import join_approvals
 from veilgrid.community.log.records import Charter, corrupt_max
 from veilgrid.community.log.view import LogState
+from veilgrid.feeds.amounts import read_amounts
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -86,7 +88,7 @@ def community_terms(state: LogState, day: str) -> Terms:
         community=deployment.name,
         operator=_operator_name(charter),
         contact=deployment.contact,
-        prices=_prices(charter) if deployment.community_price else None,
+        prices=_prices(state, day) if deployment.community_price else None,
         parties_by_organisation=_parties_by_organisation(charter),
         parties_to_read=_parties_to_read(charter),
         sole_reader=_reader(charter),
@@ -110,8 +112,12 @@ def is_operators_party(node: str) -> bool:
     return node.removeprefix("party-").isdecimal()
 
 
-def _prices(charter: Charter) -> Prices:
-    rules = billing_rules(charter.deployment)
+def _prices(state: LogState, day: str) -> Prices:
+    """Return the amounts that are billed; they are read here only if the charter has no values."""
+    charter = state.charter_on(day)
+    values = stored_values(state, state.charter_index(day))
+    amounts = (values and values.amounts) or read_amounts(charter.deployment)
+    rules = billing_rules(charter.deployment, amounts)
     return Prices(
         currency=rules["currency"],
         price_rule=rules["price_rule"],
@@ -121,7 +127,9 @@ def _prices(charter: Charter) -> Prices:
         vat_percent=rules["vat_percent"],
         bills_grid_energy=not rules["shared_only"],
         billing_period=charter.deployment.billing_period,
-        has_contracts=MEMBERS_FILE in charter.files,
+        has_contracts=values.tables.members is not None
+        if values
+        else MEMBERS_FILE in charter.files,
     )
 
 

@@ -12,8 +12,9 @@ from veilgrid.billing.addresses import read_addresses, with_addresses
 from veilgrid.billing.archive import earlier_producers, load_closed, pinned_names
 from veilgrid.billing.input_record import InputRecord, meter_aspects
 from veilgrid.billing.inputs import meters, options, prices
-from veilgrid.billing.inputs.members import Contracts, listed_names, read_contracts
+from veilgrid.billing.inputs.members import listed_names, read_contracts
 from veilgrid.billing.inputs.options import TableSource
+from veilgrid.billing.member_table import Contracts
 from veilgrid.billing.readings import ignored_rates, raise_errors
 from veilgrid.billing.sharing import SharingKey
 from veilgrid.billing.statements import Address, Bill, make_bill

@@ -5,8 +5,7 @@ from typing import Final
 
 import msgspec
 
-from veilgrid.community.billing.contracts import MEMBERS_FILE, SHARES_FILE
-from veilgrid.community.deployment_file import PUBLIC_PARAMETERS_FILE
+from veilgrid.community.deployment_file import MEMBERS_FILE, PUBLIC_PARAMETERS_FILE, SHARES_FILE
 from veilgrid.community.directory import Directory
 from veilgrid.community.log.records import (
     LOCAL_KEYS,

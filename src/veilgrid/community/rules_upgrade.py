@@ -2,15 +2,25 @@
 
 Each party approves the charter that differs from the latest one only in that version. It thus
 applies as soon as a quorum of parties runs a release that knows it, and no single party can delay
-or hasten that.
+or hasten that. The parties then agree in the same way on the values of each charter that has none.
 """
 
 import logging
 
 import msgspec
 
+from veilgrid.community.daily.charter_values import stored_values
 from veilgrid.community.deployment_file import DeploymentFile
-from veilgrid.community.log.records import RULES_VERSION, ChangeCharter, Charter, Propose, digest
+from veilgrid.community.log.changes import needs_newer_rules
+from veilgrid.community.log.host import LogHost
+from veilgrid.community.log.records import (
+    RULES_VERSION,
+    ChangeCharter,
+    Charter,
+    ConvertCharter,
+    Propose,
+    digest,
+)
 from veilgrid.community.log.view import LogState
 from veilgrid.community.process import Context, Service
 from veilgrid.errors import Finding, InputError
@@ -72,4 +82,28 @@ class RulesUpgrade(Service):
         key, operation = self._proposal
         if key not in state.proposals or me not in state.proposals[key].approvers:
             self._context.log.submit(operation)
+        return []
+
+
+class CharterConversion(Service):
+    """Gives a party's approval of its own reading of the charters that have no values."""
+
+    def __init__(self, host: LogHost, me: str) -> None:
+        self._host = host
+        self._me = me
+
+    def on_wake(self) -> list[Effect]:
+        """Submit the approval for the latest such charter, if the log lacks it."""
+        agreed, own = self._host.agreed_state, self._host.state
+        if own is agreed or self._me not in agreed.parties():
+            return []
+        for index in sorted(own.conversions.keys() - agreed.conversions.keys(), reverse=True):
+            values = stored_values(own, index)
+            change = ConvertCharter(index, own.conversions[index])
+            if values is None or values.billing_errors or needs_newer_rules(agreed, change):
+                continue
+            proposal = agreed.proposals.get(digest(change))
+            if proposal is None or self._me not in proposal.approvers:
+                self._host.submit(Propose(change))
+            break
         return []

@@ -7,6 +7,7 @@ explains the schemes ``sealed`` (MPC), ``masked`` and ``committee``.
 """
 
 import hashlib
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -72,6 +73,7 @@ __all__ = [
     "Ledger",
     "MqttFile",
     "NodeFile",
+    "OldCharterReader",
     "ProcessEntry",
     "Role",
     "Settings",
@@ -87,6 +89,8 @@ __all__ = [
 
 TOPIC_PREFIX: Final = "veilgrid"
 DISCOVERY_PREFIX: Final = "homeassistant"
+OldCharterReader = Callable[[DeploymentFile, Mapping[str, bytes]], bytes]
+"""Returns the encoded values of a charter's settings and files; empty if it cannot read them."""
 
 
 class MqttFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -198,6 +202,8 @@ class Settings:
         share.
     disk
         Takes the place of the state folder for `state`, in tests and simulations.
+    read_old_charter
+        Stands in for the values of an earlier release's charter, until the parties have agreed.
     """
 
     path: Path
@@ -209,6 +215,7 @@ class Settings:
     snapshot_folder: Path | None = None
     revision: bytes = b""
     disk: Disk | None = None
+    read_old_charter: OldCharterReader | None = None
 
     @property
     def state(self) -> StateStore:

@@ -20,7 +20,6 @@ import numpy as np
 
 from veilgrid.community.daily.calendar import horizon_on, source_intervals
 from veilgrid.community.daily.messages import OperatorInputs
-from veilgrid.community.daily.rules import announced_rules
 from veilgrid.community.daily.stored_plan import StoredSite, load_plan
 from veilgrid.community.gate_closure import PlanningRun, day_before
 from veilgrid.community.log.records import is_run_by_operator
@@ -28,6 +27,7 @@ from veilgrid.community.settings import Settings
 from veilgrid.community.state import DATA_SNAPSHOTS, PLANS
 from veilgrid.control.bid import with_sharing_rules
 from veilgrid.errors import CarriedEnergy, Finding, InputError
+from veilgrid.feeds.amounts import announced_rules
 from veilgrid.feeds.day_tables import scenario_on, states_price_unit
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats, Network

@@ -7,8 +7,9 @@ from typing import Final
 import numpy as np
 
 from veilgrid.community.billing.contracts import load_contracts
+from veilgrid.community.daily.charter_values import values_on
 from veilgrid.community.directory import is_run_by_operator, member_buses
-from veilgrid.community.log.folder import read_state
+from veilgrid.community.log.folder import read_state, with_old_values
 from veilgrid.community.settings import Settings
 from veilgrid.errors import VeilgridError
 from veilgrid.feeds.meter_files import MeterFiles
@@ -69,7 +70,11 @@ def _meter_spans(
 ) -> dict[str, list[tuple[str, int, int]]]:
     """Return the name, the first interval and the end of each meter, by bus."""
     log, day = read_state(settings), horizon.local_time(horizon.interval_count).date()
-    contracts = load_contracts(log.charter_on(str(day)), horizon, Diagnostics()) if log else None
+    contracts = None
+    if log is not None:
+        values = values_on(with_old_values(settings, log), str(day))
+        key = log.charter_on(str(day)).deployment.sharing_key
+        contracts = load_contracts(values, horizon, key, Diagnostics())
     rows = {member.name: member.assignments for member in contracts.members} if contracts else {}
     return {
         bus: [(row.meter, row.first, row.end) for row in rows.get(bus, ())]

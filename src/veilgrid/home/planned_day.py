@@ -5,9 +5,8 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.community.daily.billing_rules import sharing_rules
 from veilgrid.community.daily.limits import exchange_limits_mw, network_limits
-from veilgrid.community.daily.messages import DailyInputs
+from veilgrid.community.daily.messages import DailyInputs, OperatorInputs
 from veilgrid.community.daily.store import load_record
 from veilgrid.community.daily.stored_plan import StoredSite, load_plan
 from veilgrid.community.directory import member_buses
@@ -18,6 +17,7 @@ from veilgrid.control.bid import standalone_plan
 from veilgrid.control.day_ahead import SiteErrors, SiteSchedule, schedule_site
 from veilgrid.control.envelope import Envelope, ExchangeLimits, needs_envelopes
 from veilgrid.control.terms import SharingRules
+from veilgrid.feeds.amounts import site_rules
 from veilgrid.forecast.profiles import HISTORY_DAYS
 from veilgrid.forecast.scenario_forecast import SeriesKey, measured_series
 from veilgrid.grid.network import Floats
@@ -142,7 +142,7 @@ def load_planned_day(settings: Settings, run_id: str) -> PlannedDay:
         base_kw=1e3 * base_mva,
         buses={labels[bus]: bus for bus in buses},
         members=member_buses(deployment, settings.me.node, buses),
-        rules=sharing_rules(deployment),
+        rules=site_rules(deployment, load_record(settings, run_id, OperatorInputs)),
         has_joint_plan=has_joint_plan,
     )
     forecast = bid

@@ -4,6 +4,7 @@ from collections.abc import Callable, Collection
 from functools import partial
 
 from veilgrid.admin.founding import Founding
+from veilgrid.admin.old_charters import with_old_reader
 from veilgrid.admin.operator.bill_operator import OperatorBilling
 from veilgrid.admin.operator.meter_folder import MeterFolder
 from veilgrid.admin.operator.openadr import OpenAdrServer, OpenAdrService
@@ -16,7 +17,7 @@ from veilgrid.community.flexibility.party import PartyFlexibility
 from veilgrid.community.founding import check_founding
 from veilgrid.community.log.host import LogHost
 from veilgrid.community.process import Context, ProcessMachine, Service
-from veilgrid.community.rules_upgrade import RulesUpgrade
+from veilgrid.community.rules_upgrade import CharterConversion, RulesUpgrade
 from veilgrid.community.settings import Settings
 from veilgrid.community.status import ServiceStatus
 from veilgrid.community.sums.operator_audit import ReadMeters
@@ -44,6 +45,7 @@ def open_context(
     SetupError
         Its key or its copy of the log cannot be read.
     """
+    settings = with_old_reader(settings)
     signer = settings.signer()
     log = LogHost(settings, signer, clock, connected, partial(check_founding, settings))
     return Context(
@@ -66,6 +68,7 @@ def common_services(context: Context) -> dict[str, Service]:
             services["founding"] = Founding(context)
         if context.settings.me.role == "party":
             services["rules"] = RulesUpgrade(context)
+            services["conversion"] = CharterConversion(context.log, context.settings.node)
     return services | {"directory": DirectoryService(context)}
 
 

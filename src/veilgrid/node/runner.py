@@ -14,7 +14,6 @@ from typing import Final
 
 from veilgrid.admin.operator.openadr import OpenAdrServer
 from veilgrid.community.billing.bills import BILLS_FOLDER, Archive, BillRenderer
-from veilgrid.community.daily.billing_rules import billing_rules
 from veilgrid.community.process import Context, ProcessMachine
 from veilgrid.community.settings import INPUTS_FILE, Settings
 from veilgrid.community.status import ServiceStatus
@@ -53,13 +52,12 @@ def running_services(
     Raises
     ------
     InputError
-        The billing rules or the broker's settings are invalid.
+        The broker's settings are invalid.
     """
     stopped, tasks = threading.Event(), dict[str, Callable[[], object]]()
     role, controller = settings.me.role, None
     build: MachineFactory = _log_machine
     if settings.deployment.service_offset and role in ("operator", "party", "site"):
-        billing_rules(settings.deployment)
         archive = Archive(plans / BILLS_FOLDER, render, settings.me)
         if role == "site":
             controller = Controller(settings, time.time, status)

@@ -20,13 +20,14 @@ from veilgrid.admin.maintenance import renew_certificate
 from veilgrid.admin.members.edits import mark_unedited
 from veilgrid.admin.members.host import Host, provisional_state
 from veilgrid.admin.next_day import write_public_scenario
-from veilgrid.community.billing.contracts import MEMBERS_FILE, SHARES_FILE
 from veilgrid.community.daily.messages import toml_text
 from veilgrid.community.daily.sources import InputsFile, charter_inputs
 from veilgrid.community.deployment_file import (
+    MEMBERS_FILE,
     METER_FILES_FOLDER,
     PUBLIC_PARAMETERS_FILE,
     PUBLIC_SCENARIO_FOLDER,
+    SHARES_FILE,
     validate_deployment,
 )
 from veilgrid.community.log import folder as log_folder

@@ -16,7 +16,7 @@ from veilgrid.admin.members.edits import KEY_PREFIX, PROCESS_PREFIX, edited_item
 from veilgrid.admin.members.host import Host, Outcome
 from veilgrid.admin.members.membership import write_admission
 from veilgrid.admin.members.network import public_scenario, with_connection
-from veilgrid.admin.members.rules import check_charter, with_values
+from veilgrid.admin.members.rules import with_parsed_values, with_values
 from veilgrid.community.daily.sources import QUANTITIES, InputsFile, charter_inputs
 from veilgrid.community.deployment_file import PUBLIC_PARAMETERS_FILE, PUBLIC_SCENARIO_FOLDER
 from veilgrid.community.log.records import (
@@ -200,7 +200,6 @@ def _with_network_buses(charter: Charter, before: Charter) -> Charter:
 def checked_change(state: LogState, charter: Charter, start_day: str) -> ChangeCharter:
     """Return the change to a successor of the latest charter, or raise an `InputError`."""
     latest = state.charters[-1].charter
-    if charter == latest:
+    if replace(charter, values=latest.values) == latest:
         raise InputError([Finding("the change", "is in the latest charter already")])
-    check_charter(charter)
-    return ChangeCharter(charter, digest(latest), start_day)
+    return ChangeCharter(with_parsed_values(charter, state), digest(latest), start_day)

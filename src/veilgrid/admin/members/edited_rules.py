@@ -22,8 +22,12 @@ from veilgrid.admin.members.edits import edited_items
 from veilgrid.admin.members.host import Host, Outcome
 from veilgrid.admin.members.rules import check_charter
 from veilgrid.billing.inputs.members import has_times_of_day
-from veilgrid.community.billing.contracts import MEMBERS_FILE
-from veilgrid.community.deployment_file import DeploymentFile, read_deployment, validate_deployment
+from veilgrid.community.deployment_file import (
+    MEMBERS_FILE,
+    DeploymentFile,
+    read_deployment,
+    validate_deployment,
+)
 from veilgrid.community.log.changes import enact, is_key_rotation
 from veilgrid.community.log.records import (
     ChangeCharter,
@@ -111,7 +115,7 @@ def approve_bundled(
         raise SetupError(f"the change in {where} is not possible: {rejection}")
     if change.start_day:  # No later change, not even a new operator, could start before that day.
         raise SetupError(f"the change in {where} sets its own start; ask for a new bundle")
-    check_charter(change.charter)
+    check_charter(change.charter, state)
     old = state.charters[-1].charter
     if not accepts_weaker_privacy:
         reject_losses(_losses(old, change.charter), where)

@@ -13,8 +13,7 @@ import msgspec
 
 from veilgrid.admin.founding import installed_files
 from veilgrid.admin.members.descriptions import rules_of
-from veilgrid.community.billing.contracts import MEMBERS_FILE, SHARES_FILE
-from veilgrid.community.deployment_file import PUBLIC_PARAMETERS_FILE
+from veilgrid.community.deployment_file import MEMBERS_FILE, PUBLIC_PARAMETERS_FILE, SHARES_FILE
 from veilgrid.community.log.records import LOCAL_KEYS, is_run_by_operator
 from veilgrid.community.log.view import LogState
 from veilgrid.community.settings import (

@@ -25,6 +25,7 @@ from veilgrid.community.log.records import (
     Approve,
     Change,
     ChangeCharter,
+    ConvertCharter,
     Entry,
     Found,
     Join,
@@ -127,8 +128,12 @@ class Host:
     def approve(self, identifier: str) -> Outcome:
         """Approve the pending change with this ID."""
         key = self.pending_key(identifier)
-        if isinstance(change := self.state().proposals[key].change, ChangeCharter):
-            check_charter(change.charter)
+        state = self.state()
+        if isinstance(change := state.proposals[key].change, ChangeCharter):
+            check_charter(change.charter, state)
+        elif isinstance(change, ConvertCharter):
+            advice = "a party approves it by itself if it reads the same values"
+            raise InputError([Finding(identifier, "cannot be approved by a command", advice)])
         _check_key(change)
         return self._vote(Approve(key), key)
 

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
-from veilgrid.community.deployment_file import PUBLIC_SCENARIO_FOLDER
+from veilgrid.admin.members.values import public_files
 from veilgrid.community.log.records import Charter
 from veilgrid.errors import Finding, InputError
 from veilgrid.home.add_device import with_row
@@ -23,9 +23,7 @@ FLAT_LINE: Final = {"r_ohm": "0", "x_ohm": "0"}
 
 def public_scenario(charter: Charter) -> Scenario:
     """Return a charter's network, horizon and tariff."""
-    prefix = f"{PUBLIC_SCENARIO_FOLDER}/"
-    names = [name for name in charter.files if name.startswith(prefix)]
-    return Scenario.from_files({name.removeprefix(prefix): charter.files[name] for name in names})
+    return Scenario.from_files(public_files(charter.files))
 
 
 def with_connection(public: Scenario, bus: str, parent: str, line: Mapping[str, str]) -> Scenario:

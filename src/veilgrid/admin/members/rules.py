@@ -5,23 +5,20 @@ from typing import Any, TypeVar, get_args, get_origin
 
 import msgspec
 
-from veilgrid.admin.members.network import public_scenario
-from veilgrid.billing.inputs.members import check_meters_on_all_days, read_contracts, read_shares
-from veilgrid.community.billing.contracts import MEMBERS_FILE, SHARES_FILE
-from veilgrid.community.daily.billing_rules import billing_rules
-from veilgrid.community.daily.sources import InputsFile
+from veilgrid.admin.members.values import Predecessor, parse_values, read_new_tables
+from veilgrid.billing.member_table import check_meters_on_all_days, contracts_of
+from veilgrid.community.daily.charter_values import Tables, stored_values
 from veilgrid.community.deployment_file import (
-    INPUTS_FILE,
     PUBLIC_PARAMETERS_FILE,
     DeploymentFile,
     validate_deployment,
 )
 from veilgrid.community.log.records import Charter
+from veilgrid.community.log.view import LogState
 from veilgrid.community.rules_upgrade import check_supported
-from veilgrid.config import load
 from veilgrid.errors import Finding, InputError
+from veilgrid.feeds.amounts import read_amounts
 from veilgrid.grid.horizon import Horizon
-from veilgrid.scenario.discovery import InputFile
 from veilgrid.tables.reader import Diagnostics, suggest_name
 
 T = TypeVar("T", bound=msgspec.Struct)
@@ -71,29 +68,54 @@ def _table_type(annotation: Any) -> Any:
     return next((option for option in options if hasattr(option, "__struct_fields__")), None)
 
 
-def check_charter(charter: Charter) -> None:
-    """Reject a charter that the log would accept, but under which nobody could plan or bill."""
+def with_parsed_values(charter: Charter, state: LogState) -> Charter:
+    """Return a successor of the latest charter with its values, as every approver derives them.
+
+    It gets none while the latest one has none, and the parties then convert both.
+
+    Raises
+    ------
+    InputError
+        The log would accept the charter, but nobody could plan or bill under it.
+    """
     from veilgrid.sealed.public_parameters_file import PublicParametersFile
 
     check_supported(charter)
-    public = public_scenario(charter)
+    deployment, index = charter.deployment, len(state.charters) - 1
+    _check_settings(deployment)
+    old = stored_values(state, index) if state.rules_version >= 3 else None
+    predecessor = None if old is None else Predecessor(state.charters[index].charter, old)
+    values = parse_values(charter, predecessor)
+    if state.rules_version < 3 and values.amounts and values.amounts.price_rule == "clearing":
+        problem = "cannot be clearing yet, because earlier releases do not know that rule"
+        raise InputError([Finding("community_price", problem, "upgrade the parties first")])
     PublicParametersFile.decode(
         charter.files.get(PUBLIC_PARAMETERS_FILE, b""), PUBLIC_PARAMETERS_FILE
     )
-    check_rules(charter.deployment, charter.files, public.horizon, charter.buses)
-    load(charter.files.get(INPUTS_FILE, b"").decode(errors="replace"), InputsFile, INPUTS_FILE)
-    customers = {str(bus.name) for bus in public.network.buses if bus.kind == "customer"}
-    if unknown := [bus for bus in charter.deployment.hosted_members if bus not in customers]:
+    _check_tables(values.tables, deployment, values.typical.horizon, charter.buses)
+    customers = {bus.name for bus in values.typical.network.buses if bus.kind == "customer"}
+    if unknown := [bus for bus in deployment.hosted_members if bus not in customers]:
         raise InputError(Finding(f"hosted member {bus}", "is no customer's bus") for bus in unknown)
+    return msgspec.structs.replace(charter, values=values.encode() if old else b"")
 
 
-def check_rules(
-    deployment: DeploymentFile,
-    tables: Mapping[str, bytes],
-    horizon: Horizon,
-    buses: Collection[str] = (),
-) -> None:
+def check_charter(charter: Charter, state: LogState) -> None:
+    """Reject a proposed charter that is unusable, or whose values are not those of its files."""
+    if with_parsed_values(charter, state) != charter:
+        problem = "has other values than this release reads from its files and amounts"
+        advice = "upgrade the proposer's host and this one, and have it proposed again"
+        raise InputError([Finding("the charter", problem, advice)])
+
+
+def check_rules(deployment: DeploymentFile, tables: Mapping[str, bytes], horizon: Horizon) -> None:
     """Reject rules or tables of contracts, by file name, with which no bill could be computed."""
+    _check_settings(deployment)
+    if deployment.community_price:
+        files = {name: content for name, content in tables.items() if content}
+        _check_tables(read_new_tables(files, read_amounts(deployment)), deployment, horizon, ())
+
+
+def _check_settings(deployment: DeploymentFile) -> None:
     validate_deployment(deployment, "the rules")
     parties = [entry for entry in deployment.process if entry.role == "party"]
     count = len({entry.organisation or entry.node for entry in parties})
@@ -101,12 +123,11 @@ def check_rules(
         problem = f"is {deployment.join_approvals}, but only {count} organisation(s) run a party"
         advice = "lower it, or have more organisations join with --role party"
         raise InputError([Finding("join_approvals", problem, advice)])
-    if not deployment.community_price:
-        return
-    rules, diagnostics = billing_rules(deployment), Diagnostics()
-    if content := tables.get(MEMBERS_FILE):
-        file = InputFile(MEMBERS_FILE, content)
-        read_contracts(file, horizon, rules["key"], diagnostics, rules["currency"])
-        check_meters_on_all_days(file, horizon, buses)
-    if content := tables.get(SHARES_FILE):
-        read_shares(InputFile(SHARES_FILE, content), diagnostics)
+
+
+def _check_tables(
+    tables: Tables, deployment: DeploymentFile, horizon: Horizon, buses: Collection[str]
+) -> None:
+    if tables.members is not None:
+        contracts_of(tables.members, horizon, deployment.sharing_key, Diagnostics())
+        check_meters_on_all_days(tables.members, horizon, buses)

@@ -108,11 +108,14 @@ def node(
             except SetupError as error:
                 _log.error("%s; planning continues without the status server", error)
         if settings.deployment.gate_closure_time:
+            from veilgrid.admin.old_charters import with_old_reader
             from veilgrid.community.daily.schedule import Rehearsal
             from veilgrid.node.daily import plan_daily
             from veilgrid.report.statements import render_files
 
-            planner = Planner(lambda: read_settings(config), options, status_registry)
+            planner = Planner(
+                lambda: with_old_reader(read_settings(config)), options, status_registry
+            )
             count = rehearse or int(exits_after_day)
             rehearsal = Rehearsal(count, wait_s) if count else None
             code = plan_daily(planner, status_registry, render_files, rehearsal)

@@ -12,45 +12,40 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
-from veilgrid.billing.inputs.members import Contracts, read_contracts, read_shares
+from veilgrid.billing.member_table import Contracts, contracts_of
+from veilgrid.billing.sharing import SharingKey
 from veilgrid.billing.terms import Assignment, Member, name_key
 from veilgrid.community.billing.bill_messages import Account, BillJob
-from veilgrid.community.daily.billing_rules import billing_rules
-from veilgrid.community.log.records import Charter, is_run_by_operator
+from veilgrid.community.daily.charter_values import CharterValues, Tables
+from veilgrid.community.deployment_file import MEMBERS_FILE, SHARES_FILE
+from veilgrid.community.log.records import is_run_by_operator
 from veilgrid.diagnostics import Diagnostics, format_names, suggest_name
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
-from veilgrid.scenario.discovery import InputFile
 
-MEMBERS_FILE: Final = "members.csv"
-SHARES_FILE: Final = "shares.csv"
 DEFAULT_ROW: Final = "others"
 """The row of the table of shares that applies to every member without a row of its own."""
 
 
 def load_contracts(
-    charter: Charter, horizon: Horizon, diagnostics: Diagnostics
+    values: CharterValues, horizon: Horizon, key: SharingKey, diagnostics: Diagnostics
 ) -> Contracts | None:
     """Return what ``members.csv`` says about a horizon; None without that file.
 
     Raises
     ------
     InputError
-        The table is invalid, or there is also a table of shares.
+        The charter's billing rules are invalid, or its rows contradict each other in this horizon.
     """
-    if MEMBERS_FILE not in charter.files:
+    if values.billing_errors:
+        raise InputError(values.billing_errors)
+    if values.tables.members is None:
         return None
-    if SHARES_FILE in charter.files:
-        advice = f"move the shares into {MEMBERS_FILE}"
-        raise InputError([Finding(SHARES_FILE, f"cannot be used beside {MEMBERS_FILE}", advice)])
-    rules, file = (
-        billing_rules(charter.deployment),
-        InputFile(MEMBERS_FILE, charter.files[MEMBERS_FILE]),
-    )
-    return read_contracts(file, horizon, rules["key"], diagnostics, rules["currency"])
+    diagnostics.warnings += values.tables.warnings
+    return contracts_of(values.tables.members, horizon, key, diagnostics)
 
 
-def with_contracts(charter: Charter, job: BillJob, diagnostics: Diagnostics) -> BillJob:
+def with_contracts(values: CharterValues, job: BillJob, diagnostics: Diagnostics) -> BillJob:
     """Return a job with the members' shares and contracts from the charter's tables.
 
     A member with rows is billed only where they overlap the membership that the log gives. If they
@@ -62,8 +57,8 @@ def with_contracts(charter: Charter, job: BillJob, diagnostics: Diagnostics) -> 
         A table is invalid.
     """
     terms = job.terms
-    if (contracts := load_contracts(charter, terms.horizon, diagnostics)) is None:
-        shares = read_member_shares(charter, job.accounts, diagnostics)
+    if (contracts := load_contracts(values, terms.horizon, terms.key, diagnostics)) is None:
+        shares = member_shares(values.tables, terms.key, job.accounts, diagnostics)
         members = tuple(replace(member, share=shares[member.name]) for member in terms.members)
         return replace(job, terms=replace(terms, members=members))
     by_name = {member.name: member for member in contracts.members}
@@ -110,23 +105,23 @@ def with_contracts(charter: Charter, job: BillJob, diagnostics: Diagnostics) -> 
     return replace(job, terms=replace(job.terms, producers=tuple(producers)))
 
 
-def read_member_shares(
-    charter: Charter, accounts: Mapping[str, Account], diagnostics: Diagnostics
+def member_shares(
+    tables: Tables, key: SharingKey, accounts: Mapping[str, Account], diagnostics: Diagnostics
 ) -> dict[str, float]:
     """Return each member's share by the charter's table; without one, all are equal.
 
     Raises
     ------
     InputError
-        The table is invalid, or gives no member a share.
+        The table gives no member a share.
     """
     equal_shares = dict.fromkeys(accounts, 1.0)
-    if SHARES_FILE not in charter.files:
+    if (by_bus := tables.shares) is None:
         return equal_shares
-    if charter.deployment.sharing_key == "pro-rata":
+    if key == "pro-rata":
         diagnostics.add_warning(SHARES_FILE, "is not used by the pro-rata key", "set sharing_key")
         return equal_shares
-    by_bus = read_shares(InputFile(SHARES_FILE, charter.files[SHARES_FILE]), diagnostics)
+    diagnostics.warnings += tables.warnings
     buses = {account.bus for account in accounts.values()}
     for name in sorted(by_bus.keys() - buses - {DEFAULT_ROW}):
         problem = f"{name} is not a member in this period, so the row is not used"

@@ -17,19 +17,17 @@ from msgspec.structs import replace
 
 from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, Member
 from veilgrid.community.billing.bill_messages import SLOT_COUNT, Account, BillJob
-from veilgrid.community.billing.contracts import (
-    MEMBERS_FILE,
-    SHARES_FILE,
-    load_contracts,
-    with_contracts,
-)
+from veilgrid.community.billing.contracts import load_contracts, with_contracts
 from veilgrid.community.billing.member_details import with_member_details
-from veilgrid.community.daily.billing_rules import billing_rules
+from veilgrid.community.daily.billing_rules import billing_rules, billing_settings
 from veilgrid.community.daily.calendar import horizon_on, source_intervals
+from veilgrid.community.daily.charter_values import amount_texts, stored_values, values_on
 from veilgrid.community.daily.prices import PRICES, Series, day_terms, prices_of
+from veilgrid.community.deployment_file import MEMBERS_FILE, SHARES_FILE
 from veilgrid.community.directory import Directory, member_buses
 from veilgrid.community.flexibility.requests import with_credit
 from veilgrid.community.gate_closure import PlanningRun
+from veilgrid.community.log.folder import with_old_values
 from veilgrid.community.log.records import Charter
 from veilgrid.community.log.view import LogState, add_days
 from veilgrid.community.settings import DeploymentFile
@@ -108,8 +106,10 @@ def recent_periods(log: LogState, today: date) -> Iterator[Period]:
 
     A change of the billing rules or of the contracts ends a period.
     """
-    rules = {item.start_day: _rules_of(item.charter) for item in log.charters}
-    changes = [new for old, new in pairwise(rules) if rules[old] != rules[new]]
+    indices = {item.start_day: index for index, item in enumerate(log.charters)}
+    changes = [
+        new for old, new in pairwise(indices) if not _bill_alike(log, indices[old], indices[new])
+    ]
     starts = [date.min, *map(date.fromisoformat, changes)]
     day = today - timedelta(BILLING_RETENTION_DAYS)
     while day <= today:
@@ -121,13 +121,22 @@ def recent_periods(log: LogState, today: date) -> Iterator[Period]:
             yield Period(first, day, deployment)
 
 
+def _bill_alike(log: LogState, *indices: int) -> bool:
+    """Return whether two charters have the same billing rules, even if they spell them apart."""
+    old, new = (log.charters[index].charter for index in indices)
+    if _rules_of(old) != _rules_of(new):
+        return False
+    if amount_texts(old.deployment) == amount_texts(new.deployment):
+        return True
+    before, after = (stored_values(log, index) for index in indices)
+    return before is not None and after is not None and before.amounts == after.amounts
+
+
 def _rules_of(charter: Charter) -> object:
+    """Return what decides a charter's bills, except for the amounts."""
     deployment, tables = charter.deployment, map(charter.files.get, (MEMBERS_FILE, SHARES_FILE))
-    try:
-        rules: object = deployment.community_price and billing_rules(deployment)
-    except InputError as error:  # Only the periods under this charter fail.
-        rules = str(error)
-    return rules, deployment.billing_period, *tables
+    settings = billing_settings(deployment) if deployment.community_price else None
+    return settings, deployment.billing_period, *tables
 
 
 def first_billed_day(log: LogState, directory: Directory, today: date) -> date:
@@ -152,6 +161,7 @@ def make_bill_job(
     InputError
         Prices are missing for more than a week, there is no member, or a table is invalid.
     """
+    log = with_old_values(directory.installed, log)
     job = _with_final_prices(log, previous) if previous else _first_job(log, directory, period)
     job = with_member_details(log, job)
     charter = log.charter_on(log.today)
@@ -183,7 +193,10 @@ def _first_job(log: LogState, directory: Directory, period: Period) -> BillJob:
         problem = "has days of different time axes, or days that do not begin at midnight"
         raise InputError([Finding(where, problem, _MANUAL_BILLING_ADVICE)])
     charter = log.charter_on(str(max(days)))
-    contracts = load_contracts(charter, horizon, Diagnostics())
+    values = values_on(log, str(max(days)))
+    contracts = load_contracts(values, horizon, charter.deployment.sharing_key, Diagnostics())
+    if values.amounts is None:
+        raise InputError([Finding(where, "has no community price", _MANUAL_BILLING_ADVICE)])
     spans, latest = list[tuple[Account, int, int]](), dict[str, int]()
     for day, (axis, _, problem) in days.items():
         if problem:
@@ -211,11 +224,11 @@ def _first_job(log: LogState, directory: Directory, period: Period) -> BillJob:
         members=tuple(Member(name, 1.0, *s[1:]) for name, s in zip(accounts, spans, strict=True)),
         buy=buy,
         sell=sell,
-        **billing_rules(charter.deployment),
+        **billing_rules(charter.deployment, values.amounts),
     )
     is_partial = charter.deployment.partial_meter_files
     job = BillJob(terms=terms, accounts=accounts, allows_partial_files=is_partial)
-    job = with_contracts(charter, job, diagnostics)
+    job = with_contracts(values, job, diagnostics)
     late = tuple(str(d) for d, own in days.items() if own.problem and str(d) >= log.founded_day)
     return replace(job, estimated_days=late, warnings=tuple(diagnostics.warnings))
 

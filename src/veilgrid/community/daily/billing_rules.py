@@ -1,32 +1,24 @@
-"""The billing rules of ``deployment.toml``, for the bill and for plan and control."""
+"""The billing rules of a charter, for the bill and for plan and control."""
 
 from typing import Any
 
-from veilgrid.billing.terms_input import currency_of, parse_amount, parse_community_price
+from msgspec.structs import asdict
+
+from veilgrid.community.daily.messages import Amounts
 from veilgrid.community.deployment_file import DeploymentFile
 from veilgrid.control.terms import SharingRules
 
 
-def billing_rules(deployment: DeploymentFile) -> dict[str, Any]:
-    """Return the fields of the billing terms that ``deployment.toml`` fixes.
+def billing_rules(deployment: DeploymentFile, amounts: Amounts) -> dict[str, Any]:
+    """Return the fields of the billing terms that a charter fixes, without its members."""
+    return billing_settings(deployment) | asdict(amounts)
 
-    Raises
-    ------
-    InputError
-        An amount lacks its unit or is out of range.
-    """
-    currency = currency_of(deployment.community_price, deployment.currency)
-    price, rule = parse_community_price(deployment.community_price, currency, "community_price")
+
+def billing_settings(deployment: DeploymentFile) -> dict[str, Any]:
+    """Return those of the `billing_rules` that are no amounts."""
     return {
         "community": deployment.name,
-        "currency": currency,
         "key": deployment.sharing_key,
-        "community_price": price,
-        "price_rule": rule,
-        "network_fee": parse_amount(deployment.network_fee, "network_fee", currency, per_kwh=True),
-        "membership_fee": parse_amount(
-            deployment.membership_fee, "membership_fee", currency, per_kwh=False
-        ),
         "vat_percent": deployment.vat_percent,
         "shared_only": deployment.shared_only,
         "separate_directions": deployment.separate_directions,
@@ -34,17 +26,17 @@ def billing_rules(deployment: DeploymentFile) -> dict[str, Any]:
     }
 
 
-def sharing_rules(deployment: DeploymentFile) -> SharingRules:
+def sharing_rules(deployment: DeploymentFile, amounts: Amounts | None) -> SharingRules:
     """Return the billing rules as far as plan and control have to know them.
 
-    A deployment that does not bill gets the default rules.
+    Without amounts there is no bill, and the default rules apply.
     """
-    if not deployment.community_price:
+    if amounts is None:
         return SharingRules()
-    rules = billing_rules(deployment)
     return SharingRules(
-        price=rules["price_rule"] or rules["community_price"],
-        network_fee=rules["network_fee"],
+        price=amounts.price_rule or amounts.community_price,
+        network_fee=amounts.network_fee,
         key=deployment.sharing_key,
         may_share_grid_energy=deployment.share_grid_energy,
+        vat_percent=deployment.vat_percent,
     )

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from veilgrid.community.daily.charter_values import values_on
 from veilgrid.community.daily.messages import (
     DailyInputs,
     Declaration,
@@ -76,6 +77,7 @@ def derive_inputs(state: LogState, run: PlanningRun, at: int | None) -> Operator
         warnings=tuple(
             dict.fromkeys((*terms.warnings, *buy.warnings, *sell.warnings, *limit.warnings))
         ),
+        amounts=values_on(state, run.day).amounts,
     )
 
 
@@ -126,7 +128,7 @@ def derive_daily_inputs(
         _power_max_kw(state, run.day, deployment),
         [bus for member in state.members_on(run.day) for bus in member.join.buses],
     )
-    key = msgspec.msgpack.encode((state.charter_on(run.day), arguments))
+    key = msgspec.msgpack.encode((base, values_on(state, run.day).typical, arguments))
     if (parameters := _last_parameters.get(key)) is None:
         installed = PublicParametersFile.decode(base, "the charter") if base else None
         typical = day_terms(state, run.day).typical

@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 
+from veilgrid.community.daily.charter_values import values_on
 from veilgrid.community.daily.derive import (
     Group,
     derive_daily_inputs,
@@ -301,4 +302,4 @@ class Gate:
         typical = day_terms(self._log.state, run.day).typical
         if inputs is None or self._me.role != "site":
             return typical
-        return with_member_prices(typical, self._log.state.charter_on(run.day), inputs)
+        return with_member_prices(typical, values_on(self._log.state, run.day), inputs)

@@ -18,10 +18,21 @@ from typing import Any
 
 import msgspec
 
+from veilgrid.billing.terms import PriceRule
 from veilgrid.grid.horizon import Horizon
 
 
-class OperatorInputs(msgspec.Struct, frozen=True, kw_only=True):
+class Amounts(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The amounts that the settings state as text, in the fields and units of `BillingTerms`."""
+
+    currency: str
+    community_price: float
+    price_rule: PriceRule | None
+    network_fee: float
+    membership_fee: float
+
+
+class OperatorInputs(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The public inputs to one planning run; the name is from when the operator published them.
 
     Attributes
@@ -38,6 +49,8 @@ class OperatorInputs(msgspec.Struct, frozen=True, kw_only=True):
         Limit on the power flow through the substation; inf where there is none.
     estimated
         For ``buy`` and ``sell``, the intervals whose price is an estimate.
+    amounts
+        Those of the charter; None if it has no bills, or if an earlier release has stored the run.
     """
 
     run_id: str = msgspec.field(name="turn")
@@ -49,6 +62,7 @@ class OperatorInputs(msgspec.Struct, frozen=True, kw_only=True):
     limit_mw: tuple[float, ...]
     estimated: dict[str, tuple[int, ...]]
     warnings: tuple[str, ...]
+    amounts: Amounts | None = None
 
 
 class Reading(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -16,17 +16,16 @@ import msgspec
 import numpy as np
 
 from veilgrid.community.daily.calendar import horizon_on, source_intervals
+from veilgrid.community.daily.charter_values import CharterValues, values_on
 from veilgrid.community.daily.messages import Reading
-from veilgrid.community.daily.sources import InputsFile, Quantity, Source, net_of_vat, vat_warnings
-from veilgrid.community.deployment_file import PUBLIC_SCENARIO_FOLDER
+from veilgrid.community.daily.sources import InputsFile, Quantity, Source
 from veilgrid.community.gate_closure import PlanningRun
-from veilgrid.community.log.records import Charter, Topic
+from veilgrid.community.log.records import Topic
 from veilgrid.community.log.view import LogState, add_days
 from veilgrid.community.settings import INPUTS_FILE
-from veilgrid.config import load
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.scenario import Scenario
+from veilgrid.grid.scenario_data import ScenarioData
 
 PRICES: Final[tuple[Quantity, ...]] = ("buy", "sell")
 _ESTIMATE_DAYS: Final = 400
@@ -42,7 +41,7 @@ _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 class DayTerms(NamedTuple):
     """The public scenario, the horizon and the sources that the charter sets for a day."""
 
-    typical: Scenario
+    typical: ScenarioData
     horizon: Horizon
     sources: InputsFile
     warnings: tuple[str, ...]
@@ -65,26 +64,20 @@ class Series(NamedTuple):
 
 def day_terms(state: LogState, day: str) -> DayTerms:
     """Return the terms of a day in a log that is founded."""
-    charter = state.charter_on(day)
-    return _day_terms(tuple(charter.files.items()), charter.settings, day)
+    sources = values_on(state, day).sources
+    typical, horizon = _typical_on(state.encoded_values(state.charter_index(day)), state.zone, day)
+    return DayTerms(typical, horizon, sources.config, sources.warnings)
 
 
 @lru_cache(maxsize=256)
-def _day_terms(files: tuple[tuple[str, bytes], ...], settings: bytes, day: str) -> DayTerms:
-    typical, sources = _read_charter_files(files)
-    deployment = Charter(settings, ()).deployment
-    sources, warnings = net_of_vat(sources, deployment.vat_percent)
-    warnings += vat_warnings(sources, deployment.vat_percent)
-    horizon = horizon_on(typical.horizon, day, deployment.zone)
-    return DayTerms(typical, horizon, sources, tuple(warnings))
+def _typical_on(values: bytes, zone: str, day: str) -> tuple[ScenarioData, Horizon]:
+    typical = _typical(values)
+    return typical, horizon_on(typical.horizon, day, zone)
 
 
 @lru_cache(maxsize=4)
-def _read_charter_files(files: tuple[tuple[str, bytes], ...]) -> tuple[Scenario, InputsFile]:
-    prefix = f"{PUBLIC_SCENARIO_FOLDER}/"
-    public = {name.removeprefix(prefix): data for name, data in files if name.startswith(prefix)}
-    text = dict(files).get(INPUTS_FILE, b"").decode()
-    return Scenario.from_files(public), load(text, InputsFile, f"the charter's {INPUTS_FILE}")
+def _typical(values: bytes) -> ScenarioData:
+    return msgspec.msgpack.decode(values, type=CharterValues).typical.scenario()
 
 
 def price_topic(day: str, quantity: Quantity) -> Topic:

@@ -162,13 +162,20 @@ def _approve(state: LogState, sender: str, key: bytes) -> LogState | Rejection:
         return replace(state, proposals=state.proposals | {key: proposal})
     if isinstance(result := enact(state, proposal.change, proposal.approvers), Rejection):
         return result
-    is_charter = isinstance(proposal.change, charters := Found | ChangeCharter)
-    pending = {  # A new charter outdates the others that are pending.
+    pending = {
         name: item
         for name, item in state.proposals.items()
-        if name != key and not (is_charter and isinstance(item.change, charters))
+        if name != key and not _outdates(proposal.change, item.change)
     }
     return replace(result, proposals=pending)
+
+
+def _outdates(approved: Change, pending: Change) -> bool:
+    """Return whether two changes are rivals: two charters, or two conversions of the same one."""
+    if isinstance(approved, ConvertCharter):
+        return isinstance(pending, ConvertCharter) and pending.index == approved.index
+    charters = Found | ChangeCharter
+    return isinstance(approved, charters) and isinstance(pending, charters)
 
 
 def _withdraw(state: LogState, sender: str, key: bytes) -> LogState | Rejection:

@@ -1,6 +1,7 @@
 """Read, export and install the log in a process's state folder, whether or not it is running."""
 
 from dataclasses import replace
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -8,9 +9,10 @@ import msgspec
 from veilgrid.community.log.execution import first_configuration
 from veilgrid.community.log.follower import Follower, extension_of
 from veilgrid.community.log.messages import Extension
+from veilgrid.community.log.records import Charter
 from veilgrid.community.log.view import LogState
 from veilgrid.community.log.wal import WriteAheadLog
-from veilgrid.community.settings import Settings
+from veilgrid.community.settings import OldCharterReader, Settings
 from veilgrid.community.state import LOG_BASE, StateError
 from veilgrid.errors import SetupError
 from veilgrid.ledger.pbft.messages import Configuration
@@ -38,6 +40,27 @@ def read_state(settings: Settings) -> LogState | None:
     wal = _read_wal(settings)
     state: LogState = Follower(wal.genesis, wal.records).service.state
     return state if wal.is_accepted else None
+
+
+def with_old_values(settings: Settings, state: LogState) -> LogState:
+    """Return a state with this host's own reading of each charter that has no values yet."""
+    if (read := settings.read_old_charter) is None:
+        return state
+    own = {
+        index: _old_values(read, item.charter.settings, tuple(item.charter.files.items()))
+        for index, item in enumerate(state.charters)
+        if not state.encoded_values(index)
+    }
+    if not (readable := {index: values for index, values in own.items() if values}):
+        return state
+    return msgspec.structs.replace(state, conversions=state.conversions | readable)
+
+
+@lru_cache(maxsize=256)
+def _old_values(
+    read: OldCharterReader, settings: bytes, files: tuple[tuple[str, bytes], ...]
+) -> bytes:
+    return read(Charter(settings, ()).deployment, dict(files))
 
 
 def settings_on(settings: Settings, state: LogState | None, day: str) -> Settings:

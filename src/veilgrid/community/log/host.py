@@ -13,7 +13,7 @@ from zoneinfo import ZoneInfo
 
 from veilgrid.community.log.application import UnknownRulesError
 from veilgrid.community.log.client import LogClient
-from veilgrid.community.log.folder import open_wal
+from veilgrid.community.log.folder import open_wal, with_old_values
 from veilgrid.community.log.follower import Follower, ForkError, extension_of
 from veilgrid.community.log.messages import Consensus, Extension, Fetch, Head
 from veilgrid.community.log.pacing import IDLE_S, Allowance, FetchPlan
@@ -73,6 +73,8 @@ class LogHost:
 
     Attributes
     ----------
+    agreed_state, state
+        What the log has established, and the same with the values of all earlier charters.
     failure, warning
         The present problems, for the health check.
     """
@@ -91,14 +93,15 @@ class LogHost:
         self._is_broken = self._is_halted = self._is_loaded = False
         self._load()
         self.log_id = self._wal.genesis.digest()
-        self.state: LogState = self._core.service.application.genesis()
+        self.agreed_state: LogState = self._core.service.application.genesis()
+        self.state = self.agreed_state
         self._client = LogClient(self.log_id, signer, settings.state)
         self._fetches, self._peers = FetchPlan(), set[NodeId]()
         self._requests, self._served_bytes = Allowance(200, 0.1), Allowance(64e6, 1e5)
         self._served_until: dict[str, int] = {}
         self._status_s, self._status_wait_s, self._status_view = -math.inf, 0.0, (0, False)
         if self._wal.is_accepted:
-            self.state = self._core.service.state
+            self._publish()
 
     @property
     def warning(self) -> str:
@@ -225,7 +228,9 @@ class LogHost:
                 return
             self._wal.is_accepted = True
             self._wal.rewrite(self._wal.records)
-        self.state = state
+        if state is not self.agreed_state:
+            self.agreed_state = state
+            self.state = with_old_values(self._settings, state)
 
     def _announce(self) -> list[Effect]:
         """Tell the followers that the log has advanced."""

@@ -228,7 +228,8 @@ class Schedule:
         sites = self._directory.planned_sites(inputs.run_id)
         count = sum(len(member_buses(deployment, node, buses)) for node, buses in sites.items())
         t = int((time_s - horizon.local_time(0).timestamp()) // (3600 * horizon.hours))
-        band = sharing_rules(deployment).band_kw(count, inputs.buy[t] / 1e3, inputs.sell[t] / 1e3)
+        rules = sharing_rules(deployment, inputs.amounts)
+        band = rules.band_kw(count, inputs.buy[t] / 1e3, inputs.sell[t] / 1e3)
         return Band(band.highest / 1e3, band.lowest / 1e3)
 
     def audit_terms(self, slot: Slot, now_s: float) -> AuditTerms | None:

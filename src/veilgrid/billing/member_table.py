@@ -1,0 +1,321 @@
+"""The table of members as typed values, and what it says about one period.
+
+A row assigns one meter to a member for a span of days. A member has several rows if it has several
+meters, or if its conditions change. A community's charter stores these types, so their fields keep
+their names, and a new one needs a default that is left out of the encoding.
+"""
+
+import math
+import sys
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+from itertools import pairwise
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from veilgrid.billing.sharing import SharingKey
+from veilgrid.billing.terms import Assignment, Member, name_key
+from veilgrid.diagnostics import Diagnostics
+from veilgrid.errors import InputError
+from veilgrid.grid.horizon import Horizon
+
+
+class MemberRow(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """One row of the table.
+
+    Attributes
+    ----------
+    line
+        Its number in the file.
+    conditions
+        The meter and its conditions, with an empty span.
+    start, end
+        The first moment of the row and the first one after it, in ISO 8601; empty for no limit.
+        Without an offset, they are local times.
+    """
+
+    line: int
+    member: str
+    conditions: Assignment
+    start: str = ""
+    end: str = ""
+    membership_fee: float | None = None
+    prepaid: float | None = None
+
+
+class MemberTable(
+    msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True
+):
+    """The rows of all periods.
+
+    Attributes
+    ----------
+    file, headers
+        The name of the file, and its own names of the columns ``end`` and ``meter``, for messages.
+    is_percent
+        Whether the shares have a percent sign.
+    has_shares, is_producer, columns
+        As in `Contracts`.
+    """
+
+    file: str
+    headers: dict[str, str]
+    rows: tuple[MemberRow, ...]
+    has_shares: bool = False
+    is_percent: bool = False
+    has_advances: bool = False
+    is_producer: dict[str, bool] = {}
+    columns: tuple[str, ...] = ()
+
+    def cell_location(self, row: MemberRow, column: str) -> str:
+        """Return the location of a cell for a message."""
+        return f"{self.file} row {row.line}, column {self.headers[column]}"
+
+
+@dataclass(frozen=True)
+class Contracts:
+    """What the table of members says about one period.
+
+    Attributes
+    ----------
+    members, share_total
+        The fields of `BillingTerms`. Whoever is not a member in the period is left out.
+    meters
+        The names of all meters in the table, including those of other periods.
+    is_producer
+        Whether a meter is a pure producer, by meter, where the table states its role.
+    absent
+        The members that have rows, but none in the period.
+    has_shares
+        Whether the table states shares.
+    whole_share
+        The share that stands for the whole feed-in, even if all of it is given out; ``None`` if the
+        shares are relative weights.
+    advance_cents
+        The advance payments of each member, if the table has such a column.
+    columns
+        The names of the columns of prices, fees and rates that the table has.
+    """
+
+    members: tuple[Member, ...]
+    share_total: float | None = None
+    meters: tuple[str, ...] = ()
+    is_producer: Mapping[str, bool] = field(default_factory=dict)
+    absent: tuple[str, ...] = ()
+    has_shares: bool = False
+    whole_share: float | None = None
+    advance_cents: Mapping[str, int] = field(default_factory=dict)
+    columns: tuple[str, ...] = ()
+
+
+class _Entry(NamedTuple):
+    line: int
+    member: str
+    assignment: Assignment
+    membership_fee: float | None = None
+    prepaid: float | None = None
+
+
+def contracts_of(
+    table: MemberTable, horizon: Horizon, key: SharingKey, diagnostics: Diagnostics
+) -> Contracts:
+    """Return what a table says about one period.
+
+    Raises
+    ------
+    InputError
+        With the errors that ``diagnostics`` has, and those of the rows in this period.
+    """
+    entries = [_entry(table, row, horizon, diagnostics) for row in table.rows]
+    billed = [entry for entry in entries if entry.assignment.first < entry.assignment.end]
+    _check_overlaps(billed, table.file, diagnostics)
+    _raise_errors(diagnostics)
+    by_member: dict[str, list[_Entry]] = {entry.member: [] for entry in entries}
+    for entry in billed:
+        by_member[entry.member].append(entry)
+    absent = tuple(name for name, own_entries in by_member.items() if not own_entries)
+    for name in absent:
+        diagnostics.add_warning(table.file, f"{name} is not a member in this period")
+    members = [_member(own, table.file, diagnostics) for own in by_member.values() if own]
+    whole, total = _share_total(table, [entry.assignment for entry in billed], key, diagnostics)
+    advances = _advance_cents(billed, table.file, diagnostics) if table.has_advances else {}
+    _raise_errors(diagnostics)
+    return Contracts(
+        members=tuple(members),
+        share_total=total,
+        meters=tuple(dict.fromkeys(entry.assignment.meter for entry in entries)),
+        is_producer=table.is_producer,
+        absent=absent,
+        has_shares=table.has_shares,
+        whole_share=whole,
+        advance_cents=advances,
+        columns=table.columns,
+    )
+
+
+def check_meters_on_all_days(table: MemberTable, horizon: Horizon, buses: Collection[str]) -> None:
+    """Reject a table that would give a meter to two members in any period, however far ahead.
+
+    ``buses`` are those that are billed for the meter of their own name unless they have a row.
+
+    Raises
+    ------
+    InputError
+        With all such rows.
+    """
+    diagnostics, entries = Diagnostics(), []
+    members = {row.member for row in table.rows}
+    unlisted = {name_key(bus): bus for bus in buses if bus not in members}
+    for row in table.rows:
+        meter = name_key(row.conditions.meter)
+        first = _interval_at(row.start, horizon, default=-sys.maxsize)
+        end = _interval_at(row.end, horizon, default=sys.maxsize)
+        if first < end:
+            entries.append(_Entry(row.line, row.member, Assignment(meter, first, end, 0)))
+        if meter in unlisted and meter != name_key(row.member):
+            diagnostics.add_error(
+                table.cell_location(row, "meter"),
+                f"gives {row.member} the meter of the bus {unlisted[meter]}, which has no row",
+                "name the meter by its metering point, or add a row for that bus",
+            )
+    _check_overlaps(entries, table.file, diagnostics)
+    _raise_errors(diagnostics)
+
+
+def _raise_errors(diagnostics: Diagnostics) -> None:
+    if diagnostics.errors:
+        raise InputError(diagnostics.errors)
+
+
+def _entry(
+    table: MemberTable, row: MemberRow, horizon: Horizon, diagnostics: Diagnostics
+) -> _Entry:
+    """Return a row with those of its intervals that lie within the period."""
+    count = horizon.interval_count
+    first = _interval_at(row.start, horizon, default=0)
+    end = _interval_at(row.end, horizon, default=max(count, first))
+    if end < first and row.start:
+        where = table.cell_location(row, "end")
+        diagnostics.add_error(where, "is before the start of the membership")
+    first = min(max(first, 0), count)
+    end = min(max(end, first), count)
+    assignment = replace(row.conditions, first=first, end=end)
+    return _Entry(row.line, row.member, assignment, row.membership_fee, row.prepaid)
+
+
+def _interval_at(text: str, horizon: Horizon, *, default: int) -> int:
+    """Return the first interval that begins at a moment or later."""
+    if not text:
+        return default
+    moment = datetime.fromisoformat(text)
+    moment = (moment if moment.tzinfo else moment.replace(tzinfo=horizon.zone)).astimezone(UTC)
+    elapsed = moment - datetime.fromisoformat(horizon.start)
+    return math.ceil(elapsed / timedelta(minutes=horizon.interval_minutes))
+
+
+def _advance_cents(
+    entries: Sequence[_Entry], file: str, diagnostics: Diagnostics
+) -> dict[str, int]:
+    cents = dict.fromkeys((entry.member for entry in entries), 0)
+    for entry in entries:
+        if entry.prepaid and cents[entry.member]:
+            problem = f"gives {entry.member} a second advance payment in this period"
+            diagnostics.add_error(f"{file} row {entry.line}", problem, "state their sum in one row")
+        cents[entry.member] += round(100 * (entry.prepaid or 0.0))
+    return cents
+
+
+def _check_overlaps(entries: Sequence[_Entry], file: str, diagnostics: Diagnostics) -> None:
+    """Reject a meter that two rows bill at the same time, unless two members have parts of it."""
+    shared = {entry.assignment.meter for entry in entries if entry.assignment.part is not None}
+
+    def owner(entry: _Entry) -> tuple[str, str]:
+        meter = entry.assignment.meter
+        return meter, entry.member if meter in shared else ""
+
+    ordered = sorted(entries, key=lambda e: (owner(e), e.assignment.first, e.line))
+    for earlier, later in pairwise(ordered):
+        if owner(later) == owner(earlier) and later.assignment.first < earlier.assignment.end:
+            diagnostics.add_error(
+                f"{file} row {later.line}",
+                f"repeats {later.assignment.meter} on days that row {earlier.line} covers",
+                "end the earlier row on the day before, or name another meter in the column meter; "
+                "if members share it, `veilgrid bill` takes a column part of meter",
+            )
+    for meter in sorted(shared):
+        rows = [entry.assignment for entry in entries if entry.assignment.meter == meter]
+        times = {row.first for row in rows} | {row.end for row in rows}
+        active = (
+            [1.0 if r.part is None else r.part for r in rows if r.first <= t < r.end] for t in times
+        )
+        sums = [round(100 * math.fsum(parts), 4) for parts in active if parts]
+        if max(sums) > 100:
+            problem = f"gives out {max(sums):g} % of the meter {meter}"
+            diagnostics.add_error(file, problem, "make its parts add up to 100 % on every day")
+        elif min(sums) < 100:
+            problem = f"gives out only {min(sums):g} % of the meter {meter}; the rest is not billed"
+            diagnostics.add_warning(file, problem)
+
+
+def _member(entries: Sequence[_Entry], file: str, diagnostics: Diagnostics) -> Member:
+    name = entries[0].member
+    assignments = tuple(sorted((e.assignment for e in entries), key=lambda a: (a.meter, a.first)))
+    fees = {entry.membership_fee for entry in entries} - {None}
+    if len(fees) > 1:
+        diagnostics.add_error(
+            f"{file} row {entries[-1].line}",
+            f"gives {name} a second membership fee in this period",
+            "state one fee for each member, or bill the days before the change with --to",
+        )
+    first, end = min(a.first for a in assignments), max(a.end for a in assignments)
+    share = assignments[0].share
+    is_plain = assignments == (Assignment(name, first, end, share),)
+    return Member(name, share, first, end, () if is_plain else assignments, next(iter(fees), None))
+
+
+def _share_total(
+    table: MemberTable,
+    assignments: Sequence[Assignment],
+    key: SharingKey,
+    diagnostics: Diagnostics,
+) -> tuple[float | None, float | None]:
+    """Return `Contracts.whole_share`, and the same again only if a part of it is not given out.
+
+    Shares are fixed parts of the feed-in if they are percentages, fractions that add up to at most
+    one, or numbers that add up to 100. Any other numbers are relative weights.
+    """
+    if not assignments or not table.has_shares:
+        return None, None
+    are_unequal = len({a.share for a in assignments}) > 1
+    if key == "pro-rata":
+        if are_unequal:
+            problem = "has shares, which the pro-rata key does not use"
+            diagnostics.add_warning(table.file, problem, "choose --key static, hybrid or repeated")
+        return None, None
+    times = sorted({a.first for a in assignments} | {a.end for a in assignments})
+    active = ([a.share for a in assignments if a.first <= t < a.end] for t in times)
+    sums = [round(math.fsum(shares), 6) for shares in active if shares]
+    highest = max(sums)
+    if highest == 0:
+        problem, advice = "gives no member a share", "this key needs a share above zero"
+        diagnostics.add_error(table.file, problem, advice)
+        return None, None
+    are_ones = {a.share for a in assignments} <= {0, 1}
+    is_percent = table.is_percent
+    whole = 1.0 if is_percent or (highest <= 1 and not are_ones) else None
+    whole = 100.0 if whole is None and highest == 100 and not are_ones else whole
+    if highest > (whole or 0) and (are_unequal or is_percent) and highest not in (1, 100):
+        total = f"{100 * highest:g} %" if is_percent else f"{highest:g}"
+        problem = f"has shares that sum to {total}; they are scaled to sum to 100 %"
+        diagnostics.add_warning(table.file, problem)
+    whole = None if key == "repeated" else whole
+    if whole is None or min(sums) >= whole:
+        return whole, None
+    given = f"{100 * min(sums) / whole:g} % of the feed-in{' at times' * (len(set(sums)) > 1)}"
+    fate = "goes to the grid" if key == "static" else "is shared pro rata"
+    advice = "to share all of it, give weights such as 1, 2 and 3"
+    diagnostics.add_warning(table.file, f"gives out only {given}; the rest {fate}", advice)
+    return whole, whole
