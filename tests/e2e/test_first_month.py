@@ -2,17 +2,19 @@
 
 import json
 import math
+import os
 import random
 import re
 import shutil
 import urllib.request
-from datetime import date, datetime, timedelta
+from datetime import date, datetime, time, timedelta
 from fractions import Fraction
 from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
 
+from tests.support.file_owners import contested_files, read_writes
 from tests.support.free_ports import free_ports
 from tests.support.manual_club import ANSWERS, COMMANDS, PAGE, ZONE, Club
 from veilgrid.admin.next_day import set_toml_keys
@@ -27,6 +29,8 @@ HOSTED = ANSWERS["--hosted"]
 FOUNDED, JOINED, JULY, AUGUST = (date(2026, *day) for day in ((6, 29), (6, 30), (7, 1), (8, 1)))
 PATIENCE_S = 600
 """No timeout has to pass in real time, so it can be long enough for a loaded machine."""
+MINUTES = int(os.environ.get("VEILGRID_MONTH_MINUTES", "60"))
+"""The length of an interval. The street's own 15 minutes take twice the time."""
 BILLS = Path("dso", "plans", "bills")
 
 
@@ -34,26 +38,24 @@ def days(first: date, end: date) -> list[date]:
     return [first + timedelta(number) for number in range((end - first).days)]
 
 
-def metered_wh(bus: str, day: date, quarter: int, *, is_corrected: bool = False) -> int:
-    """Return a net demand. home-1 draws up to 9 kW, and home-2 feeds in around noon."""
-    wh = random.Random(f"{bus} {day} {quarter}").randrange(40, 130)
-    if bus == "home-1" and 44 <= quarter < 52:
-        wh += 2100
-    if bus == "home-2" and 32 <= quarter < 68:
-        wh -= 1500
+def metered_wh(bus: str, day: date, minute: int, *, is_corrected: bool = False) -> int:
+    """Return an interval's net demand. home-1 draws up to 9 kW, and home-2 feeds in by day."""
+    watts = random.Random(f"{bus} {day} {minute}").randrange(160, 520)
+    if bus == "home-1" and 11 <= minute / 60 < 13:
+        watts += 8400
+    if bus == "home-2" and 8 <= minute / 60 < 17:
+        watts -= 6000
     if bus == HOSTED and is_corrected and day < JULY:
-        wh += 400
-    return wh
+        watts += 1600
+    return watts * MINUTES // 60
 
 
 def readings_table(bus: str, span: list[date], *, is_corrected: bool = False) -> str:
     rows = [f"time,{bus} [kWh]"]
     for day in span:
-        for quarter in range(96):
-            start = datetime(
-                day.year, day.month, day.day, quarter // 4, quarter % 4 * 15, 0, 0, ZONE
-            )
-            wh = metered_wh(bus, day, quarter, is_corrected=is_corrected)
+        for minute in range(0, 1440, MINUTES):
+            start = datetime.combine(day, time(*divmod(minute, 60)), ZONE)
+            wh = metered_wh(bus, day, minute, is_corrected=is_corrected)
             rows.append(f"{start.isoformat()},{wh / 1000}")
     return "\n".join(rows) + "\n"
 
@@ -76,9 +78,10 @@ def expected_cents(folder: Path, span: list[date], *, is_corrected: bool) -> dic
         members = buses if day >= JOINED else (HOSTED,)
         for bus in members:
             dues[bus] += monthly / (30 if day < JULY else 31)
-        for quarter, (buy, sell) in enumerate(tariff):
+        for minute in range(0, 1440, MINUTES):
+            buy, sell = tariff[minute // 15]
             kwh = {
-                bus: Fraction(metered_wh(bus, day, quarter, is_corrected=is_corrected), 1000)
+                bus: Fraction(metered_wh(bus, day, minute, is_corrected=is_corrected), 1000)
                 for bus in members
             }
             drawn = sum(value for value in kwh.values() if value > 0)
@@ -137,20 +140,23 @@ def await_bill(club: Club, first_day: date, slot: int, period: str) -> None:
     club.wait(
         f"the readings for {period}",
         lambda: club.state().topic(topic).submissions.keys() >= {"operator", *senders},
-        skip_s=PATIENCE_S / 20,
+        PATIENCE_S,
     )
     if slot:  # A correction always waits for an hour, or here for ten.
         club.let_time_pass(60 * PATIENCE_S)
+    club.wait(f"the result of {period}", lambda: club.state().decided(topic), PATIENCE_S)
     folders = [club.folder / host / "plans" / "bills" / period for host in ("dso", *HOMES)]
-    club.wait(f"the bill {period}", lambda: all(map(Path.exists, folders)), PATIENCE_S / 20)
+    club.wait(f"the bill {period}", lambda: all(map(Path.exists, folders)), PATIENCE_S)
 
 
 def found(club: Club, port: int) -> None:
     club.set_clock(f"{FOUNDED} 10:00")
     club.run(club.manual("new street"))
+    path = club.folder / "my-street" / "scenario.toml"
+    path.write_text(set_toml_keys(path.read_text(), {"interval_minutes": str(MINUTES)}))
     options = ("--base-port", port, "--notice-days", 0)
     shown = club.answer(club.manual("init"), *options, answers=ANSWERS | {"--host": "127.0.0.1"})
-    assert "warning" not in shown
+    assert "not given" not in shown
     assert "Sonnenverein alone could read the members' plans and readings" in shown
     path = club.folder / "dso" / "deployment.toml"
     path.write_text(set_toml_keys(path.read_text(), {"patience_s": str(PATIENCE_S)}))
@@ -203,6 +209,7 @@ def lose_the_disk_and_restore(club: Club) -> None:
         return club.state(host, node).members["home-2-site"].details().name == "Ben Braun"
 
     club.wait("the new name", lambda: all(knows_name(home, f"{home}-site") for home in HOMES))
+    plans = {path: path.read_bytes() for path in club.folder.glob("dso/plans/*/[os]*.json")}
     club.stop("dso")
     shutil.rmtree(club.folder / "dso")
     club.shell(club.manual("mkdir", DIR="dso"))
@@ -212,6 +219,8 @@ def lose_the_disk_and_restore(club: Club) -> None:
     club.run(club.manual("charter import-log"))
     assert knows_name("dso", "party-1")
     club.start("dso", club.manual("up"))
+    club.wait("the restart", lambda: club.hosts["dso"].output.count("before the restore") >= 6)
+    assert {path: path.read_bytes() for path in plans} == plans
 
 
 def hand_over(club: Club, name: str, port: int, day: date) -> None:
@@ -246,6 +255,7 @@ def test_a_club_follows_the_manual_from_founding_to_sepa_files(tmp_path: Path) -
         club.set_clock(f"{FOUNDED} {ANSWERS['--closes']}")
         await_plan(club, str(JOINED))
         club.run(club.manual("member correct"))
+        club.wait("the correction", lambda: club.state().members["home-1-site"].amendments)
         addresses = re.search(r"```csv\n(.*?)```", PAGE, re.DOTALL)[1]
         (tmp_path / "dso" / "inputs" / "addresses.csv").write_text(addresses)
         deliver_readings(club, june)
@@ -280,10 +290,14 @@ def test_a_club_follows_the_manual_from_founding_to_sepa_files(tmp_path: Path) -
         club.wait(
             "the end of the old parties",
             lambda: [path.stem for path in tmp_path.glob("dso/*/party-?")] == ["party-1"],
-            skip_s=60,
+            PATIENCE_S,
         )
         assert json.loads(club.run("veilgrid key show dso --json"))["sound"]
         for host, node in (("dso", "operator"), *((home, f"{home}-site") for home in HOMES)):
             assert not club.health(host, node)["service_failures"].keys() - {"live_sums"}
         assert club.typed == set(COMMANDS)
     assert not [path for path in tmp_path.glob("*.log") if b"Traceback" in path.read_bytes()]
+    writes = read_writes(tmp_path, tmp_path / "dso")
+    assert all(any("bills" in path.parts for path in writes[n]) for n in ("operator", "site-1"))
+    # For a handover, the operator posts to the parties' outboxes as a command does.
+    assert [text for text in contested_files(writes) if "/log/outbox/" not in text] == []

@@ -9,9 +9,6 @@ import pytest
 
 from veilgrid.files import is_temporary
 
-WRITES_VARIABLE = "VEILGRID_TEST_WRITES"
-"""Names the file ``NODE.writes`` in which a forked command lists the paths that it changes."""
-
 
 def watch_writes(patch: pytest.MonkeyPatch, on_write: Callable[[Path], object]) -> None:
     """Report each path that is opened for writing, renamed, linked or deleted."""
@@ -35,10 +32,10 @@ def watch_writes(patch: pytest.MonkeyPatch, on_write: Callable[[Path], object]) 
     wrap(os, "unlink", lambda path, **_: (path,))
 
 
-def record_writes_if_asked() -> None:
-    if name := os.environ.get(WRITES_VARIABLE):
-        descriptor = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
-        watch_writes(pytest.MonkeyPatch(), lambda path: os.write(descriptor, f"{path}\n".encode()))
+def record_writes(listing: Path) -> None:
+    """Append each path that this process changes from now on to a file ``NODE.writes``."""
+    descriptor = os.open(listing, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+    watch_writes(pytest.MonkeyPatch(), lambda path: os.write(descriptor, f"{path}\n".encode()))
 
 
 def read_writes(lists: Path, folder: Path) -> dict[str, set[Path]]:

@@ -13,7 +13,6 @@ import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from tests.support.file_owners import record_writes_if_asked
 from veilgrid.cli import main
 
 TIMEOUT_S = 300.0
@@ -99,5 +98,4 @@ def _run(
     with log.open("ab") as file:
         os.dup2(file.fileno(), 1)
         os.dup2(file.fileno(), 2)
-    record_writes_if_asked()
     run(arguments)

@@ -1,7 +1,8 @@
 """A club that follows docs/operator.md: its commands, as real processes on a clock that jumps.
 
 Commands are forked from a server that has loaded the libraries, and ``up`` forks its processes in
-the same way. Only the example values that cannot work on one machine are replaced.
+the same way. Each of these lists the files that it writes in ``NODE.writes``. Only the example
+values that cannot work on one machine are replaced.
 """
 
 import os
@@ -21,6 +22,7 @@ from pathlib import Path
 from typing import Any
 from zoneinfo import ZoneInfo
 
+from tests.support.file_owners import record_writes
 from tests.support.forked_command import ForkedCommand
 from tests.support.shifted_clock import ShiftedClock, skip_long_waits
 from veilgrid.cli import main
@@ -62,6 +64,7 @@ def _fork_node(arguments: Sequence[str], *, env: Mapping[str, str], **options: A
     try:
         os.setsid()
         os.environ.update(env)
+        record_writes(Path(f"{Path(arguments[3]).stem}.writes"))
         (lifeline,) = options["pass_fds"]
         os.close(lifeline + 1)  # The pipe's other end belongs to the supervisor alone.
         main(list(arguments[2:]))
@@ -166,15 +169,20 @@ class Club:
         self.clock.set(datetime.fromtimestamp(self.clock.now() + seconds, ZONE))
 
     def wait(self, what: str, is_done: Callable[[], object], skip_s: float = 0.0) -> None:
-        """Wait for an event. With ``skip_s``, the clock jumps by as much after each look."""
-        deadline_s = time.monotonic() + TIMEOUT_S
+        """Wait for an event, and let the clock jump by ``skip_s`` at doubling distances.
+
+        A process thus repeats a lost message soon, and the clock does not run far on a slow host.
+        """
+        began_s, next_skip_s = time.monotonic(), 1.0
         while not is_done():
-            if time.monotonic() > deadline_s or not all(h.is_running for h in self.hosts.values()):
+            waited_s = time.monotonic() - began_s
+            if waited_s > TIMEOUT_S or not all(host.is_running for host in self.hosts.values()):
                 logs = "".join(host.output[-2500:] for host in self.hosts.values())
                 raise AssertionError(f"{what} has not happened\n{logs}")
-            time.sleep(0.5)
-            if skip_s:
+            if skip_s and waited_s > next_skip_s:
+                next_skip_s = 2 * waited_s
                 self.let_time_pass(skip_s)
+            time.sleep(0.25)
 
     def _settings(self, host: str, node: str):
         return read_settings(self.folder / host / "nodes" / f"{node}.toml")
