@@ -88,6 +88,40 @@ def test_the_subscribed_capacity_is_the_limit_where_no_other_is_stated(
     assert 1e3 * limits_mw[:5] == pytest.approx([40, 10, 40, 60, 40])
 
 
+@pytest.mark.parametrize(("assigned", "count"), [(["ours"], 1), (["theirs"], 0), (None, 0)])
+def test_the_targets_that_the_server_has_assigned_count_by_default(tmp_path, assigned, count):
+    with running_vtn() as vtn:
+        (path := tmp_path / "inputs.toml").write_text(vtn.inputs_table(tmp_path))
+        vtn.publish("IMPORT", 4.0, START_S, 30)
+        vtn.events[0]["targets"], vtn.assigned_targets = ["ours"], assigned
+        limits, problem, _ = OpenAdrServer(path)(START_S, view())
+    assert (len(limits), "set targets" in problem) == (count, assigned is None)
+
+
+def test_events_that_are_over_get_no_report_and_fill_no_bound(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("veilgrid.feeds.openadr._OBJECTS_MAX", 20)
+    with running_vtn() as vtn:
+        (path := tmp_path / "inputs.toml").write_text(vtn.inputs_table(tmp_path))
+        for hours in range(120, -1, -1):
+            vtn.publish("IMPORT", 4.0, START_S - 3600 * hours, 30)
+        vtn.events[0] |= {"duration": "P1Y", "priority": 0}
+        limits, problem, _ = OpenAdrServer(path)(START_S, view(2.0))
+    assert (problem, limits[0].start_s, limits[0].end_s > START_S + 80_000) == ("", START_S, True)
+    assert {report["eventID"] for report in vtn.reports} == {"event-0", "event-120"}
+
+
+def test_an_interval_without_a_duration_lasts_until_the_next_or_the_events_end() -> None:
+    intervals = [
+        {"intervalPeriod": {"start": TIMES[hour].isoformat()}}
+        | {"payloads": [{"type": "IMPORT_CAPACITY_LIMIT", "values": [kw]}]}
+        for hour, kw in ((4, 10), (5, 20))
+    ]
+    open_ended = ASKING | {"intervalPeriod": None, "intervals": intervals, "duration": "PT3H"}
+    limits = event_limits([open_ended], "", 1.0, START_S, START_S + 86_400, pytest.fail)
+    hours = [[(s - START_S) / 3600 for s in (limit.start_s, limit.end_s)] for limit in limits]
+    assert hours == [[4, 5], [5, 7]]
+
+
 def starts_s(randomize: str, client_name: str) -> list[float]:
     """Return by how much the two adjoining intervals of an event are moved for a client."""
     start = "2026-03-29T12:00:00+02:00"

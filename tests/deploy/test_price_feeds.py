@@ -56,7 +56,7 @@ class Server:
             request.end_headers()
             request.wfile.write(page[2].encode())
             return
-        if "skip" in query:
+        if "skip" in query and page is not None:
             page = page[int(query["skip"]) :][: int(query["limit"])]
         token = request.headers.get("Authorization", "")
         self.exchanges.append((request.command.lower(), url.path, query, token, page))

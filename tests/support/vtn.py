@@ -1,10 +1,15 @@
-"""A mock OpenADR 3 server on loopback, with one program."""
+"""A mock OpenADR 3 server on loopback, with one program.
+
+Like `openleadr-vtn` 0.2.4, against which `openleadr_vtn.py` runs the client, it ignores the filter
+`active`, lists the events for a client's assigned targets unasked, shows those targets only with a
+scope for that, and answers 409 to a report whose name any client has used.
+"""
 
 import contextlib
 import json
 from collections.abc import Iterator
 from datetime import UTC, datetime
-from urllib.parse import urlsplit
+from urllib.parse import parse_qsl, urlsplit
 
 from veilgrid.node.health import PlainHandler, ThreadServer
 
@@ -15,6 +20,7 @@ class Vtn:
     def __init__(self) -> None:
         self.url, self.events, self.reports = "", [], []
         self.token_count, self.is_down = 0, False
+        self.assigned_targets: list[str] | None = None
 
     def publish(self, direction: str, kw: float, start_s: float, minutes: float) -> None:
         """Add an event with a limit, which asks for both kinds of report."""
@@ -36,7 +42,8 @@ class Vtn:
         login = 'client_id = "street"\nclient_secret_file = "vtn.secret"\n'
         return f'[requests]\nsource = "{self.url}"\nopenadr = true\n{login}'
 
-    def answer(self, path: str, token: str, body: bytes) -> tuple[int, object]:
+    def answer(self, url: str, token: str, body: bytes) -> tuple[int, object]:
+        path, query = urlsplit(url).path, dict(parse_qsl(urlsplit(url).query))
         if self.is_down:
             return 503, {}
         if path == "/auth/token":
@@ -50,7 +57,12 @@ class Vtn:
                 return 409, {}  # OpenLEADR's names are unique among all clients.
             self.reports.append(report)
             return 201, report
-        return 200, self.events if path == "/events" else [{"id": "p1", "programName": "street"}]
+        if path == "/vens":
+            vens = [{"id": "v1", "targets": self.assigned_targets}]
+            return (403, {}) if self.assigned_targets is None else (200, vens)
+        if path == "/events":
+            return 200, self.events[int(query["skip"]) :][: int(query["limit"])]
+        return 200, [{"id": "p1", "programName": "street"}]
 
 
 @contextlib.contextmanager
@@ -60,7 +72,7 @@ def running_vtn() -> Iterator[Vtn]:
     class Handler(PlainHandler):
         def do_GET(self) -> None:  # noqa: N802
             body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-            status, page = vtn.answer(urlsplit(self.path).path, self.headers["Authorization"], body)
+            status, page = vtn.answer(self.path, self.headers["Authorization"], body)
             self.respond(status, "application/json", json.dumps(page).encode())
 
         do_POST = do_GET  # noqa: N815

@@ -47,6 +47,9 @@ _LIMITS_MAX: Final = 10_000
 
 One event may use half of each bound.
 """
+_LISTED_FACTOR: Final = 10
+"""Some servers list the events that are over too, which may be this many times as much."""
+_UNREADABLE: Final = ValueError, LookupError, TypeError, AttributeError, ArithmeticError, OSError
 _Warn = Callable[[str], None]
 
 
@@ -75,11 +78,18 @@ class Ven:
         self._token = json.loads(body)["access_token"]
 
     def events(
-        self, program_name: str, targets: Sequence[str], warn: _Warn, *, is_active: bool = False
+        self,
+        program_name: str,
+        targets: Sequence[str],
+        warn: _Warn,
+        *,
+        since_s: float = -math.inf,
+        is_active: bool = False,
     ) -> list[Any]:
         """Return a program's events that are untargeted or name a target, by priority.
 
-        With ``is_active``, the server is asked to leave out the events that are over.
+        Without ``targets``, those count that the server has assigned to this client. Events that
+        have ended before ``since_s`` are left out, and with ``is_active`` the server is asked to.
 
         Raises
         ------
@@ -93,7 +103,10 @@ class Ven:
             raise ValueError(f"set program to one of the server's programs: {names}")
         _check_count(len(_descriptors(matches[0])), _DESCRIPTORS_MAX)
         ranked = []
-        for event in self._search_events(matches[0]["id"], targets, is_active=is_active):
+        events = self._search_events(matches[0]["id"], targets, since_s, is_active=is_active)
+        if not targets and any(event.get("targets") for event in events):
+            targets = self._assigned_targets()
+        for event in events:
             with _left_out_on_error(event, warn):
                 addressed = _target_names(event)
                 if not addressed or any(name in targets for name in addressed):
@@ -114,23 +127,39 @@ class Ven:
             if error.status != HTTPStatus.CONFLICT:  # A report's name follows from its content.
                 raise
 
-    def _search_events(self, program: str, targets: Sequence[str], *, is_active: bool) -> list[Any]:
+    def _assigned_targets(self) -> list[Any]:
+        """Return the targets of the only VEN that this client may see, if the server shows it."""
+        try:
+            vens = self._search("vens", ())
+            return _target_names(vens[0]) if len(vens) == 1 else []
+        except ErrorResponse as error:
+            if (error.status or 0) >= HTTPStatus.INTERNAL_SERVER_ERROR or error.retry_after_s:
+                raise
+            return []
+        except _UNREADABLE:
+            return []
+
+    def _search_events(
+        self, program: str, targets: Sequence[str], since_s: float, *, is_active: bool
+    ) -> list[Any]:
         if is_active and self._can_filter_active:
             try:
-                return self._search("events", targets, programID=program, active="true")
+                return self._search("events", targets, since_s, programID=program, active="true")
             except ErrorResponse as error:
                 if error.status not in (HTTPStatus.BAD_REQUEST, HTTPStatus.UNPROCESSABLE_ENTITY):
                     raise
                 self._can_filter_active = False  # OpenADR 3.0 has no such filter.
-        return self._search("events", targets, programID=program)
+        return self._search("events", targets, since_s, programID=program)
 
     def _headers(self) -> dict[str, str]:
         return {"Authorization": f"Bearer {self._token}"} if self._token else {}
 
-    def _search(self, path: str, targets: Sequence[str], **query: str) -> list[Any]:
-        """Return all pages of the untargeted objects, and of those that name a target."""
+    def _search(
+        self, path: str, targets: Sequence[str], since_s: float = -math.inf, **query: str
+    ) -> list[Any]:
+        """Return the untargeted objects and those that name a target, unless they have ended."""
         objects: dict[str, Any] = {}
-        size = 0
+        size = kept_size = 0
         selections = [
             {"targetType": self._target_type, "targetValues": target}
             if self._target_type
@@ -138,19 +167,22 @@ class Ven:
             for target in targets
         ]
         for selection in [{}, *selections]:
-            for skip in range(0, _OBJECTS_MAX, _PAGE_SIZE):
+            for skip in range(0, _LISTED_FACTOR * _OBJECTS_MAX, _PAGE_SIZE):
                 parameters = urlencode({**query, **selection, "skip": skip, "limit": _PAGE_SIZE})
                 url = f"{self._url}/{path}?{parameters}"
                 body = fetch(url, self._context, headers=self._headers())
-                if (size := size + len(body)) > _SEARCH_BYTES_MAX:
-                    raise ValueError(f"the server's {path} exceed {_SEARCH_BYTES_MAX} bytes")
                 page = json.loads(body)
-                objects |= {entry["id"]: entry for entry in page}
+                kept = [entry for entry in page if not _has_ended(entry, since_s)]
+                size += len(body)
+                kept_size += len(body) if len(kept) == len(page) else len(json.dumps(kept))
+                if max(kept_size, size / _LISTED_FACTOR) > _SEARCH_BYTES_MAX:
+                    raise ValueError(f"the server's {path} exceed {_SEARCH_BYTES_MAX} bytes")
+                objects |= {entry["id"]: entry for entry in kept}
                 _check_count(len(objects), _OBJECTS_MAX)
                 if len(page) < _PAGE_SIZE:
                     break
             else:
-                raise ValueError(f"the server lists more than {_OBJECTS_MAX} {path}")
+                raise ValueError(f"the server lists more than {skip + _PAGE_SIZE} {path}")
         return list(objects.values())
 
 
@@ -159,7 +191,7 @@ def _left_out_on_error(event: Any, warn: _Warn) -> Iterator[None]:
     """Report a failure to read an event, and go on."""
     try:
         yield
-    except (ValueError, LookupError, TypeError, AttributeError, ArithmeticError, OSError) as error:
+    except _UNREADABLE as error:
         cause = str(error) if isinstance(error, ValueError) else f"it is malformed ({error!r})"
         warn(f"the event {event['id']!r:.60} is ignored: {cause[:200]}")
 
@@ -194,6 +226,18 @@ def event_rates(
                 converted += convert(rates, _unit(event, payload_type))
         _check_count(count, _RATES_MAX)
     return converted
+
+
+def _has_ended(event: Any, time_s: float) -> bool:
+    """Return whether an event is known to be over at a time, whatever its random start."""
+    try:
+        spans = [span[:2] for shift in (-1.0, 1.0) for span in _intervals(event, shift)]
+        if event.get("duration"):
+            first = max(spans[0][0], spans[len(spans) // 2][0])
+            spans = [(first, parse_duration_s(event["duration"], first))]
+        return max(start.timestamp() + length_s for start, length_s in spans) < time_s
+    except _UNREADABLE:
+        return False
 
 
 def _random_shift(client_name: str, event: Any) -> float:
@@ -259,12 +303,13 @@ def _unit(event: Any, payload_type: str) -> str:
 def _intervals(event: Any, shift: float) -> Iterator[tuple[datetime, float, Any]]:
     """Yield start, length and payloads; an interval without a start follows the one before.
 
+    One without a duration lasts until the next one starts, or else as long as its event.
     Each start moves by ``shift`` times the last ``randomizeStart`` that came with a stated start.
     """
     spread_s = 0.0
     default = event.get("intervalPeriod") or {}
     previous: tuple[datetime, float] | None = None
-    for interval in event["intervals"]:
+    for interval, following in pairwise([*event["intervals"], {}]):
         period = interval.get("intervalPeriod") or {}
         if period.get("start") and not _is_now(period["start"]):
             start = parse_time(period["start"])
@@ -279,9 +324,14 @@ def _intervals(event: Any, shift: float) -> Iterator[tuple[datetime, float, Any]
             continue  # It follows an interval without an end.
         else:
             start = previous[0] + timedelta(seconds=previous[1])
-        if not (length := period.get("duration") or default.get("duration")):
+        if length := period.get("duration") or default.get("duration"):
+            previous = start, parse_duration_s(length, start)
+        elif next_start := (following.get("intervalPeriod") or {}).get("start"):
+            previous = start, max((parse_time(next_start) - start).total_seconds(), 0.0)
+        elif event.get("duration") and not following:
+            previous = start, parse_duration_s(event["duration"], start)
+        else:
             raise ValueError("an interval has no duration")
-        previous = start, parse_duration_s(length, start)
         yield start + timedelta(seconds=round(shift * spread_s)), previous[1], interval["payloads"]
 
 

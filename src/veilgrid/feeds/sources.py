@@ -80,26 +80,18 @@ def take_reading(
     first = _take_one(source, quantity, folder, typical, horizon)
     if not (first.problem and source.second_source) or quantity == "limit":
         return first
-    other = Source(
-        source=source.second_source,
-        factor=source.factor,
-        surcharge_per_kwh=source.surcharge_per_kwh,
-        area=source.area,
-        eur_rate=source.eur_rate,
-    )
-    if not other.is_well_known:
-        second = Reading(problem="it is not a known public service")
-    elif source.may_be_retail or source.includes_vat_percent:
-        second = Reading(problem="it is not used, since the first need not be a bare market price")
+    if problem := source.second_source_problem:
+        second = Reading(problem=problem)
     else:
-        second = _take_one(other, quantity, folder, typical, horizon)
+        second = _take_one(source.second, quantity, folder, typical, horizon)
     pairs = zip_longest(first.values, second.values)
     values = tuple(spare if value is None else value for value, spare in pairs)
     if not values or None in values:
         problem = f"{first.problem}; second source: {second.problem}"
         return msgspec.structs.replace(first, values=values, problem=problem)
     note = f"the second source has filled the gaps in the {quantity} prices"
-    return Reading(values=values, notes=(*first.notes, note))
+    # The parties' readings must be equal, whichever source each of them has reached.
+    return Reading(values=values, notes=first.notes if source.is_public else (*first.notes, note))
 
 
 def _take_one(
@@ -196,7 +188,8 @@ def _read(
     address = _fill_placeholders(source.source, horizon, token)
     context = tls_context(folder / source.authority if source.authority else None)
     if source.openadr:
-        events = connect_ven(source, folder, address).events(source.program, source.targets, warn)
+        ven, start_s = connect_ven(source, folder, address), horizon.local_time(0).timestamp()
+        events = ven.events(source.program, source.targets, warn, since_s=start_s)
         yield from map(by_interval, _openadr_rates(events, quantity, horizon, convert, warn))
         return
     if source.nordpool_entry:

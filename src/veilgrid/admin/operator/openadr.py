@@ -72,7 +72,10 @@ class OpenAdrServer:
                 if client and client[0] == source
                 else connect_ven(source, self._path.parent)
             )
-            events = ven.events(source.program, source.targets, ignored.append, is_active=True)
+            since_s = now_s - QUARTER_S  # An event's last shortfall is reported after its end.
+            events = ven.events(
+                source.program, source.targets, ignored.append, since_s=since_s, is_active=True
+            )
             name = source.client_id or "veilgrid"
             end_s = now_s + DURATION_MAX_S - QUARTER_S
             limits = event_limits(

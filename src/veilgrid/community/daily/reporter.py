@@ -40,11 +40,16 @@ _FINAL_PRICE_DAYS: Final = 150
 
 @dataclass(slots=True)
 class _Fetch:
-    """The attempts to read one quantity of one day."""
+    """The attempts to read one quantity of one day.
+
+    Two sources may differ in rounding or resolution. While the parties disagree, every other
+    attempt asks only the second source, so that any two which reach the same one come to agree.
+    """
 
     day: str
     reading: Reading | None = None
     is_running: bool = False
+    asks_second: bool = False
     next_s: float = -math.inf
     pause_s: float = _RETRY_S
 
@@ -61,7 +66,9 @@ class SourceReporter:
     def on_fetched(self, key: str, reading: Reading, now_s: float) -> None:
         """Take the result of reading a source."""
         if (fetch := self._fetches.get(key)) is not None:
-            fetch.reading, fetch.is_running = reading, False
+            fetch.is_running = False
+            if reading.is_complete or not fetch.asks_second:
+                fetch.reading = reading
             fetch.next_s = now_s + max(fetch.pause_s, reading.wait_s)
 
     def report_run(self, run: PlanningRun, deadline_s: float, alarm: Alarm) -> list[Effect]:
@@ -140,8 +147,13 @@ class SourceReporter:
         # Parties that have read different prices read them again, until enough of them agree.
         is_settled = reading is not None and reading.is_complete and not self._is_party
         if not fetch.is_running and not is_settled and alarm.is_due(fetch.next_s):
+            source = terms.source(quantity)
+            is_disputed = reading is not None and reading.is_complete and quantity != "limit"
+            has_second = not source.second_source_problem
+            fetch.asks_second = is_disputed and has_second and not fetch.asks_second
             fetch.is_running = True
-            arguments = terms.source(quantity), quantity, terms.typical, terms.horizon
+            source = source.second if fetch.asks_second else source
+            arguments = source, quantity, terms.typical, terms.horizon
             effects.append(Compute(PlanningJob("fetch", topic.key), self._ports.fetch, arguments))
         return reading
 

@@ -6,6 +6,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 
 from veilgrid.community.daily.messages import toml_text
+from veilgrid.errors import Finding, InputError
 
 Quantity = Literal["buy", "sell", "limit"]
 QUANTITIES: Final[tuple[Quantity, ...]] = ("buy", "sell", "limit")
@@ -95,6 +96,26 @@ class Source(
         return any(path in self.source for path in _RETAIL_PATHS)
 
     @property
+    def second(self) -> "Source":
+        """The second source by itself, with the same conversion."""
+        return Source(
+            source=self.second_source,
+            factor=self.factor,
+            surcharge_per_kwh=self.surcharge_per_kwh,
+            area=self.area,
+            eur_rate=self.eur_rate,
+        )
+
+    @property
+    def second_source_problem(self) -> str:
+        """The reason why the second source cannot stand in for the first, if there is one."""
+        if not self.second.is_well_known:
+            return "it is not a known public service"
+        if self.may_be_retail or self.includes_vat_percent:
+            return "it is not used, since the first need not be a bare market price"
+        return ""
+
+    @property
     def is_public(self) -> bool:
         """True if the parties read the source themselves; otherwise only the operator does."""
         needs_files = self.token_file or self.authority or self.client_secret_file
@@ -138,6 +159,34 @@ def vat_warnings(config: InputsFile, vat_percent: float) -> list[str]:
     ]
 
 
+def check_vat(config: InputsFile, vat_percent: float) -> None:
+    """Reject new settings under which bills could add VAT to prices that include it.
+
+    Raises
+    ------
+    InputError
+        A source of retail prices does not state its VAT, or a factor looks like VAT.
+    """
+    errors = []
+    for name in ("buy", "sell") if vat_percent > 0.0 else ():
+        source: Source = getattr(config, name)
+        where, url = f"inputs.toml, [{name}]", source.source
+        is_named = _NORD_POOL_SENSOR.search(url) and source.factor == 1.0
+        is_known = is_named or _NET_NORD_POOL_SENSOR.search(url)
+        if source.includes_vat_percent is not None:
+            continue
+        if abs(source.factor - 1.0 - vat_percent / 100.0) <= 1e-6:
+            problem = f"has the factor {source.factor:g}, which looks like the VAT that bills add"
+            advice = "remove it, or confirm with includes_vat_percent = 0 that it is a markup"
+            errors.append(Finding(where, problem, advice))
+        elif source.may_be_retail and not is_known:
+            problem = "may give prices with VAT, which bills would add again"
+            advice = f"state includes_vat_percent = {vat_percent:g}, or 0 if they are net"
+            errors.append(Finding(where, problem, advice))
+    if errors:
+        raise InputError(errors)
+
+
 def net_of_vat(config: InputsFile, vat_percent: float) -> tuple[InputsFile, list[str]]:
     """Remove the VAT that a source is known to include, if bills add VAT, and report that.
 
@@ -164,7 +213,9 @@ def net_of_vat(config: InputsFile, vat_percent: float) -> tuple[InputsFile, list
             )
         elif _NET_NORD_POOL_SENSOR.search(source.source):
             continue
-        elif may_be_gross and source.may_be_retail and not source.is_public:
+        elif vat_percent > 0.0 and source.factor >= 1.0 and source.may_be_retail:
+            if source.is_public:
+                continue
             warnings.append(
                 f"the {name} prices may include VAT, which bills would add again; state "
                 f"includes_vat_percent = {vat_percent:g}, or 0 if they are net, in inputs.toml"
