@@ -227,6 +227,7 @@ def test_a_connection_of_an_earlier_release_is_controlled_with_a_notice(member) 
     bench = Bench(member, device := Device("sign"), BATTERY)
     bench.test = Commissioning(bench.settings, replace(bench.connection, test_id=""))
     assert (bench.run(), len(device.sent)) == ("power", 1)
+    assert "have not been tested" in str(bench.test.problems()[0])
 
 
 @pytest.mark.parametrize(("renewal_s", "writes"), [(240.0, 15), (0.0, 9)])

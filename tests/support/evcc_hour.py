@@ -73,6 +73,7 @@ def found(folder: Path, sunny: set[int]) -> None:
     (street / "available_kw.csv").write_text("\n".join(rows))
     (street / "tariff.csv").write_text("time,buy [EUR/kWh],sell [EUR/kWh]\n00:00,0.30,0.08\n")
     options: list[object] = ["--closes", "23:00", "--zone", ZONE, "--community-price", "dynamic"]
+    options += [part for bus in NEIGHBOURS for part in ("--hosted", bus)]
     for name, bus in MEMBERS.items():
         veilgrid("join", folder / name, "--bus", bus)
         options += ["--request", folder / name / f"{name}.request"]

@@ -18,6 +18,7 @@ from veilgrid.control.site.settings import device_settings
 from veilgrid.errors import InputError
 from veilgrid.home.connectors import commissioning_notices as notices
 from veilgrid.home.connectors.abilities import (
+    UNTESTED_NOTICE,
     Ability,
     DeviceResult,
     State,
@@ -100,6 +101,10 @@ class Commissioning:
 
     def problems(self) -> list[Notice | str]:
         """Return why devices are not controlled, or are controlled without a test."""
+        connection = self._connection
+        if not connection.test_id:
+            is_commanded = any(device.interface != "none" for device in connection.devices.values())
+            return [UNTESTED_NOTICE] if connection.is_controlling and is_commanded else []
         if self._table_problem:
             return [self._table_problem]
         return [

@@ -175,7 +175,7 @@ class Connector:
         for name, setpoint in (site.preview_setpoints if site else {}).items():
             if not (order := _order(setpoint)).is_like(self._previewed.get(name, NORMAL)):
                 self._previewed[name] = order
-                self._record([(name, str(order), False)])
+                self._record([(name, order.notice, False)])
         if abs(now_s - self._weather_s) >= _WEATHER_S:
             self._weather_s = now_s
             with contextlib.suppress(StateError):  # The controller reports a full disk.

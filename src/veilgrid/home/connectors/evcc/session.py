@@ -25,7 +25,7 @@ from veilgrid.i18n.notices import Notice, make_notice
 POLL_S, RENEWAL_S = 10.0, 20.0
 _PLAN_CHECK_S, _REFUSAL_S = 60.0, 300.0
 _HOLD_SWITCH_S, _HOLD_SWITCH_KW = 120.0, 0.2
-_DARK_KW: Final = 0.1
+_DARK_KW, _DUSK_S = 0.1, 600.0
 _MODE_NUMBERS: Final = {"normal": 1, "hold": 2, "charge": 3, "holdcharge": 4}
 """evcc answers a request for a battery mode with its number, although its state has the name."""
 
@@ -41,7 +41,7 @@ class EvccSession:
         self._mode, self._switched_s = "", -math.inf
         self._refused_s = self._checked_s = -math.inf
         self._wishes, self._has_disabled_tariff = Wishes(), False
-        self._last_pv_kw = 0.0
+        self._last_pv_kw, self._last_pv_s = 0.0, -math.inf
         self._planners = {
             name: CarPlanner(
                 settings, self._client, name, device.loadpoint, may_send=connection.is_controlling
@@ -113,7 +113,9 @@ class EvccSession:
         state = self._state
         failed = self._faults.failed_kinds(now_s, state.cycle_s)
         if "pv" not in failed:
-            self._last_pv_kw = state.pv_kw or 0.0
+            # A zero may be a failure whose error is still on its way.
+            if state.pv_kw or abs(now_s - self._last_pv_s) > _DUSK_S:
+                self._last_pv_kw, self._last_pv_s = state.pv_kw or 0.0, now_s
         elif (state.grid_kw or 0.0) + (state.battery_kw or 0.0) < -_DARK_KW:
             self._last_pv_kw = math.inf  # Something generates.
         elif self._last_pv_kw < _DARK_KW:
