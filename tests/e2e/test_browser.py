@@ -22,7 +22,10 @@ from tests.support.home_assistant_mock import HomeAssistantMock
 from tests.support.mock_server import Clock
 from tests.support.running_community import NOW_S, RunningCommunity
 from tests.support.web_client import TOKEN
+from veilgrid.admin.members.host import Host
 from veilgrid.cli.serve import job_command
+from veilgrid.home.connectors.abilities import DeviceResult, save_results, with_new_test
+from veilgrid.home.connectors.connection import load_connection, save_connection
 from veilgrid.node.health import ThreadServer
 from veilgrid.plan.pipeline import plan_day
 from veilgrid.plan.schemes import SCHEMES
@@ -239,6 +242,13 @@ def test_from_an_invitation_to_the_first_command_with_one_command(
         user.wait(lambda: member.sees("(not sent)") and member.sees("80 %"))
         assert mock.writes == []
         member.allow_control(("number.setpoint", "select.mode:Manual"), ("select.mode:Auto",))
+        user.wait(lambda: member.sees("is not controlled yet"))
+        # The commissioning test takes minutes, so its result is stored here.
+        settings = Host.open(member.folder).main
+        connection = with_new_test(load_connection(settings))
+        result = DeviceResult(state="passed", passed=("charge", "hold", "discharge", "release"))
+        save_results(settings, connection, {"battery": result})
+        save_connection(settings, connection)
         user.wait(lambda: mock.state("select.mode") == "Manual")
         assert float(mock.state("number.setpoint")) < 0.0
         user.follow("Pause control")

@@ -35,8 +35,10 @@ def test_the_demo_shows_changing_readings_until_it_is_interrupted() -> None:
                 # The operator's own process holds the street's vacant buses.
                 assert sum(not is_run_by_operator(row["node"]) for row in operator["members"]) == 8
                 assert {client.get(page).status_code for page in ("member", "operator")} == {200}
-                assert member["sites"] == ["home-1"]
+                assert member["sites"] == ["home-7"]
                 assert member["visibility"]["warnings"] == []
+                assert member["statements"][0]["drawn_kwh"] > 0
+                assert any(member["measured_day"]["generation_kw"])
                 assert "<nav" not in client.get("member").text
                 assert operator["roster"][0]["name"] == "Anna Berger"
             process.send_signal(signal.SIGINT)

@@ -23,7 +23,7 @@ from tests.support.browser import SCREENS, Householder, User, chromium
 from tests.support.home_assistant_mock import TOKEN, HomeAssistantMock
 from tests.support.mock_server import Clock
 
-PHONE, DESKTOP, GAP = SCREENS[1], (1000, 720), 12
+PHONE, DESKTOP, GAP = SCREENS[1], (1280, 830), 12
 
 
 def capture(user: User, size: tuple[int, int]) -> Image.Image:
@@ -39,7 +39,7 @@ def save(path: Path, *pictures: Image.Image) -> None:
     row = Image.new("RGB", ((width + GAP) * len(pictures) - GAP, height), "silver")
     for number, picture in enumerate(pictures):
         row.paste(picture, ((width + GAP) * number, 0))
-    row.quantize(64, Image.Quantize.FASTOCTREE).save(path, optimize=True)
+    row.quantize(128, Image.Quantize.FASTOCTREE).save(path, optimize=True)
 
 
 def capture_demo(user: User, out: Path) -> None:
@@ -55,9 +55,9 @@ def capture_demo(user: User, out: Path) -> None:
             user.wait(lambda: "login" not in user.browser.current_url)
             for language, name in (("en", "member-page"), ("de", "member-page-de")):
                 user.browser.get(f"{url}member?lang={language}")
-                # A household's own page does not have the dashboard's menu.
-                user.browser.execute_script("document.querySelector('nav').remove()")
                 save(out / f"{name}.png", capture(user, PHONE))
+            user.browser.get(f"{url}member?lang=en")
+            save(out / "member-desktop.png", capture(user, DESKTOP))
             user.browser.get(f"{url}operator")
             save(out / "operator-page.png", capture(user, DESKTOP))
         finally:

@@ -139,11 +139,11 @@ def text(response: httpx.Response, status: int = 200) -> str:
 def internals(html: str) -> list[str]:
     """Return what a householder would read of settings' names, options, lists and placeholders.
 
-    Commands and keys, which stand in ``<code>``, are meant to be typed or compared.
+    Commands and keys, which stand in ``<code>`` or in backticks, are there to be copied.
     """
-    prose = unescape(re.sub(r"(?s)<(code|style|script)\b.*?</\1>|<[^>]*>", " ", html))
+    prose = unescape(re.sub(r"(?s)<(code|style|script)\b.*?</\1>|<[^>]*>|`[^`]*`", " ", html))
     return re.findall(
-        r"\b[a-z]+_[a-z_]+\b|\s--\w+|->|[][{}`]|%\(|\b(?:None|True|False)\b[,)]", prose
+        r"\b[a-z]+_[a-z_]+\b|\s--\w+|->|(?<!veilgrid)\[|[{}]|%\(|\b(?:None|True|False)\b[,)]", prose
     )
 
 

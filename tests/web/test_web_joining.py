@@ -179,6 +179,24 @@ def test_a_member_sees_a_coming_change_of_the_rules(community):
     assert "5 ct/kWh statt 3 ct/kWh" in text(operator.get("/administration?lang=de"))
 
 
+def test_the_operator_corrects_a_member_from_its_list(community):
+    operator = dashboard(community.dso, lambda: community.state().time_s)
+    link = "/administration?member=anna-site"
+    assert f'href="{link}#correct"' in operator.get("/operator").text
+    assert 'name="member" value="anna-site"' in operator.get(link).text
+    fields = {"action": "correct", "member": "anna-site", "name": "Anna B", "metering_point": "AT7"}
+    rejected = operator.submit("/administration", **fields, power_kw="5000")
+    assert "Raise that limit first" in text(rejected, 422)
+    assert 'value="AT7"' in rejected.text
+    text(operator.submit("/administration", **fields, power_kw="17,5"))
+    party = dashboard(community.home / "coop")
+    for change in re.findall(r'name="id" value="(\w+)"', party.get("/administration").text):
+        assert "1 change waits for approval" in text(operator.get("/operator"))
+        text(party.submit("/administration", action="approve", id=change))
+    community.world.run(60)
+    assert "Anna B home-1, 17.5 kW AT7" in text(operator.get("/operator"))
+
+
 def test_each_risky_rule_has_a_warning_in_plain_words(community):
     deployment = community.state().deployment_on(community.state().today)
     risky = {"hosted_members": ("home-4",), "substation_meter": "site-1", "signal_noise_kw": 0.0}

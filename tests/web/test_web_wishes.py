@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.connected_home import SCARCITY, ZONE, bid, create_member, plan, settings_of
 from tests.support.connector_mocks import Clock
-from tests.support.web_client import TOKEN, Browser
+from tests.support.web_client import TOKEN, Browser, internals
 from veilgrid.backtesting.hardware import HARDWARE
 from veilgrid.backtesting.household import Household
 from veilgrid.community.state import WISHES
@@ -23,6 +23,7 @@ from veilgrid.home.controller import Controller
 from veilgrid.home.devices.readings import Sample
 from veilgrid.home.devices.wishes import load_wishes
 from veilgrid.home.setpoint_file import SetpointFile
+from veilgrid.home.supplier_prices import SupplierPrices, load_supplier_prices
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.secret import Secret
 from veilgrid.web.app import create_home_app
@@ -208,6 +209,21 @@ def test_a_change_needs_the_login_and_the_key_of_the_page(folder):
         house.set(status=422, **fields)
     assert not house.settings.state.exists(WISHES)
     assert TOKEN not in browser.get("/member").text + str(browser.cookies)
+
+
+def test_a_suppliers_prices_from_the_page_are_those_of_the_next_plan(folder):
+    house, night = House(folder), {"night": "21", "night_from": "22:00", "night_to": "06:00"}
+    assert "needs a fixed first price" in house.set("supplier", 422, buy="", **night)
+    assert "implausibly high" in (page := house.set("supplier", 422, buy="310"))
+    assert 'value="310"' in page
+    assert not internals(page)
+    page = house.set("supplier", buy="31,5", sell="1", sell_kind="minus", **night)
+    assert all(text in page for text in ('value="31.5"', 'value="21"', '"minus" selected'))
+    plan(house.settings, later := DAY + timedelta(2))
+    prices = house.browser.get(f"/api/member?day={later}").json()["measured_day"]["price_per_kwh"]
+    assert prices == pytest.approx([0.21] * 24 + [0.315] * 64 + [0.21] * 8)
+    house.set("supplier")
+    assert load_supplier_prices(house.settings) == {"home-2": SupplierPrices()}
 
 
 def test_behind_an_ingress_only_the_proxy_needs_no_token(folder):

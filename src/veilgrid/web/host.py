@@ -186,7 +186,7 @@ class HostFiles:
         archive = self.folder / "plans" / BILLS_FOLDER
         folders = list(archive.glob("[0-9]*/"))
         if not self.with_role("operator"):  # The operator's bills have every statement.
-            folders += archive.glob(f"{SITE_ARCHIVES_FOLDER}/*/[0-9]*/")
+            folders = [*archive.glob(f"{SITE_ARCHIVES_FOLDER}/*/[0-9]*/"), *folders]
         folders.sort(key=lambda folder: folder.name, reverse=True)
         return [bills for folder in folders if (bills := self.try_read(folder, load_revisions))]
 

@@ -163,7 +163,8 @@ class ProcessMonitor:
         self._monitored = [
             _MonitoredProcess(
                 entry,
-                organisations.get(
+                entry.organisation
+                or organisations.get(
                     entry.node, folder.resolve().name if entry.node in local_nodes else ""
                 ),
                 entry.node if health_of else addresses.get(entry.node, ""),

@@ -112,10 +112,10 @@ def _entries(
     for member in log.members.values():
         if member.includes(today):
             state: State = "leaving" if member.end_day else "active"
-            entries.append(_entry(member.join, state, member.end_day))
+            entries.append(_entry(member.details(), state, member.end_day))
         elif not member.end_day:
             first_day = member.gaps[-1][1] if member.gaps else member.first_day
-            entries.append(_entry(member.join, "coming", first_day))
+            entries.append(_entry(member.details(), "coming", first_day))
     changes = (proposal.change for proposal in log.proposals.values())
     return entries + [_entry(change, "pending") for change in changes if isinstance(change, Join)]
 

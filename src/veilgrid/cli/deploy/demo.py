@@ -74,7 +74,7 @@ def demo(port: int, speed: float, seed: int, as_json: bool) -> int:
             click.echo(f"the operator's page: {url}operator")
             click.echo(f"log in for changes:  {url}login#{token}")
             click.echo(f"The clock runs {speed:g} times as fast as yours. Press Ctrl-C to stop.")
-            click.echo("The first start compiles code for about half a minute before values move.")
+            click.echo("It first plans and bills a day, so values move after about a minute.")
         sys.stdout.flush()
         stopped, errors = threading.Event(), list[BaseException]()
 

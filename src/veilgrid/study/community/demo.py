@@ -3,7 +3,7 @@
 import contextlib
 import threading
 import time
-from datetime import date, timedelta
+from datetime import date
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -18,7 +18,7 @@ from veilgrid.home.setpoint_file import SetpointFile, SiteReport
 from veilgrid.i18n.notices import make_notice
 from veilgrid.machine import NodeId
 from veilgrid.study.community.community import Community, Setup
-from veilgrid.study.community.folder import OPERATOR, PARTIES, site_node
+from veilgrid.study.community.folder import GATE_CLOSURE_HOURS, OPERATOR, PARTIES, site_node
 from veilgrid.study.community.process import Process, SparseController
 from veilgrid.study.community.recording import Recording
 
@@ -28,6 +28,7 @@ _RULES: Final = {
     "name": "Linden Street",
     "contact": "board@linden-street.example",
     "community_price": "16 ct/kWh",
+    "network_fee": "2 ct/kWh",
     "shared_only": True,
     "billing_period": "day",
     "billing_wait_hours": 1,
@@ -42,10 +43,11 @@ _NAMES: Final = (
     *("Anna Berger", "Ben Okafor", "Clara Novak", "David Huber"),
     *("Elif Demir", "Felix Wagner", "Greta Lind", "Hannes Moser"),
 )
-"""The invented members, of whom the first has the member's page."""
+"""The invented members."""
+_CATCH_UP_S: Final = 900.0
 _CAR: Final = ElectricVehicleCharger(
     name="car",
-    bus=BusId("home-1"),
+    bus=BusId("home-7"),
     window_start=48,
     window_end=96 + 28,
     window_daily=True,
@@ -53,10 +55,10 @@ _CAR: Final = ElectricVehicleCharger(
     energy_required_mwh=0.01,
     energy_max_mwh=0.05,
 )
-"""The first home's car, which is plugged in from noon until 07:00."""
+"""The car of the member whose page is shown, which is plugged in from noon until 07:00."""
 _STARTING: Final = make_notice(
     "demo_starting",
-    "The demo is starting. The first time, it compiles code for about half a minute.",
+    "The demo is starting. It first plans and bills a day, which takes about a minute.",
 )
 
 
@@ -67,7 +69,8 @@ class _Stopped(BaseException):
 class Demo:
     """Runs the shipped machines on a real deployment folder, which the pages read.
 
-    It begins today at 12:30, an hour before the gate closes for tomorrow.
+    It shows today from 12:30, an hour before the gate closes for tomorrow. The community was
+    founded a day earlier, so that it has readings and a first bill.
 
     Attributes
     ----------
@@ -78,16 +81,15 @@ class Demo:
     """
 
     def __init__(self, folder: Path, render: BillRenderer, today: date, seed: int = 0) -> None:
-        recording = Recording("street", today + timedelta(1), (_CAR,))
+        recording = Recording("street", today, (_CAR,))
         setup = Setup(
             founders=recording.homes[: len(_NAMES)],
             rules=_RULES | {f"{node}.organisation": n for node, n in _ORGANISATIONS.items()},
             hardware=HARDWARE["typical"],
             render=render,
-            idle_s=_TICK_S,
         )
         self.community = Community(folder, recording, seed, setup)
-        self.shown_s = self.community.now_s()
+        self.shown_s = recording.time_s(today, GATE_CLOSURE_HOURS - 1.0)
         self.folder = folder
         self.member_node, self.operator_node = site_node(_CAR.bus), OPERATOR
         rows = [f"{bus},{name}\n" for bus, name in zip(setup.founders, _NAMES, strict=True)]
@@ -95,18 +97,23 @@ class Demo:
         (folder / "inputs/addresses.csv").write_text(
             "".join(["member,name\n", f"issuer,{_CLUB}\n", *rows]), encoding="utf-8"
         )
-        self._record_morning(recording.time_s(today))
         self._files: dict[str, SetpointFile] = {}
         for process in self.community.members():
             file = self._files[process.node] = SetpointFile(process.settings)
-            file.update({}, process.clock(), {process.bus: SiteReport(notices=(_STARTING,))})
+            file.update({}, self.shown_s, {process.bus: SiteReport(notices=(_STARTING,))})
 
-    def _record_morning(self, midnight_s: float) -> None:
-        """Store what the member's sensors have measured before the community was founded."""
-        history = MeterHistory(self.community.processes[self.member_node].settings)
-        for time_s in range(int(midnight_s) + 60, int(self.shown_s), 60):
-            readings = self.community.homes.advance(_CAR.bus, time_s).take_readings()
-            history.add(_CAR.bus, [sample for sample in readings if sample.key.endswith("kw")])
+    def _catch_up(self) -> None:
+        """Run from the founding to the time that is shown, with devices under their own control."""
+        community, homes = self.community, self.community.homes
+        history = MeterHistory(community.processes[self.member_node].settings)
+        while (start_s := community.now_s()) < self.shown_s - 1.0:
+            end_s = min(start_s + _CATCH_UP_S, self.shown_s)
+            for time_s in range(round(start_s), round(end_s), 60):
+                readings = homes.advance(_CAR.bus, time_s).take_readings()
+                history.add(_CAR.bus, [sample for sample in readings if sample.key.endswith("kw")])
+            community.run_until(end_s)
+            for process in community.members():
+                community.deliver_counters(process)
         history.save()
 
     def run(self, speed: float, stopped: threading.Event) -> None:
@@ -118,6 +125,7 @@ class Demo:
 
         self.community.observers.append(end_tick)
         with contextlib.suppress(_Stopped):
+            self._catch_up()
             while not stopped.is_set():
                 due_s = time.monotonic() + _TICK_S / speed
                 self.tick()
@@ -142,10 +150,11 @@ class Demo:
             "service_warnings": warnings,
         }
 
-    def tick(self, step_s: float = _TICK_S) -> None:
+    def tick(self) -> None:
         """Advance by one step of the households."""
         community = self.community
-        community.run_until(community.now_s() + step_s)
+        community.wake_all()  # A form may have changed their files.
+        community.run_until(community.now_s() + _TICK_S)
         for process in community.members():
             if (controller := process.controller) is None:
                 continue

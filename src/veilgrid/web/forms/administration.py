@@ -1,4 +1,4 @@
-"""The page on which the operator or a party invites members, approves changes and uploads files."""
+"""The page on which the operator or a party manages members, changes and meter files."""
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime
@@ -17,9 +17,14 @@ from veilgrid.admin.members.descriptions import (
     pending_changes,
     upcoming_changes,
 )
-from veilgrid.admin.members.host import Host
+from veilgrid.admin.members.host import Host, Outcome
 from veilgrid.admin.members.invitations import VALID_DAYS, encode_invitation
-from veilgrid.admin.members.membership import invite_members, unused_name, vacant_buses
+from veilgrid.admin.members.membership import (
+    correct_member,
+    invite_members,
+    unused_name,
+    vacant_buses,
+)
 from veilgrid.community.deployment_file import METER_FILES_FOLDER
 from veilgrid.community.flexibility.status import flexibility_status
 from veilgrid.community.log.records import Join
@@ -64,6 +69,8 @@ def administration_page(request: Request, status: int = 200, **context: Any) -> 
         "proposed": {change_id(key): proposal.change for key, proposal in log.proposals.items()},
         "rule_changes": _rule_changes(log, files),
         "fingerprint": fingerprint,
+        "members": {node: m.details() for node, m in log.members.items() if not m.end_day},
+        "chosen_member": request.query_params.get("member", ""),
         "own_nodes": [process.me.node for process in files.processes],
         "vacant_buses": [bus for bus in vacant_buses(log) if bus not in joining]
         if operator
@@ -92,32 +99,48 @@ def _rule_changes(log: LogState, files: HostFiles) -> dict[str, RuleChange]:
 
 
 def administer(request: Request, form: FormData) -> Response:
-    """Issue an invitation, or give or withdraw this host's approval of a change."""
+    """Issue an invitation, correct a member, or give or withdraw this host's approval."""
     files, action = host_state(request, "operator", "party")[0], text_of(form, "action")
     try:
         if action == "invite":
             return administration_page(request, invitation=_invite(files, form))
-        if action not in ("approve", "withdraw"):
+        if action == "correct":
+            outcome = _correct(files, form)
+        elif action in ("approve", "withdraw"):
+            host = Host.open(files.folder)
+            outcome = (host.approve if action == "approve" else host.withdraw)(text_of(form, "id"))
+        else:
             raise HTTPException(400, "the form has no known action")
-        host = Host.open(files.folder)
-        outcome = (host.approve if action == "approve" else host.withdraw)(text_of(form, "id"))
     except VeilgridError as error:
-        return administration_page(request, 422, problems=findings_of(error))
+        typed = {name: text_of(form, name) for name in form if action == "correct"}
+        return administration_page(request, 422, problems=findings_of(error), form_values=typed)
     return administration_page(request, messages=[_OUTCOMES[outcome.status]])
 
 
+def _correct(files: HostFiles, form: FormData) -> Outcome:
+    return correct_member(
+        files.folder,
+        text_of(form, "member"),
+        new_name=text_of(form, "name"),
+        metering_point=text_of(form, "metering_point"),
+        power_kw=_power_kw(form),
+    )[1]
+
+
+def _power_kw(form: FormData) -> float:
+    """Return the power of a connection; 0 leaves it unstated."""
+    label = make_notice("field_connection_power", "The connection power")
+    return number_of(form, "power_kw", label, 1e6) if text_of(form, "power_kw") else 0.0
+
+
 def _invite(files: HostFiles, form: FormData) -> str:
-    bus, has_power = text_of(form, "bus"), bool(text_of(form, "power_kw"))
+    bus = text_of(form, "bus")
     (invitation,) = invite_members(
         files.folder,
         {text_of(form, "name") or unused_name(files.folder, bus): (bus,)},
         files.now_s + 86_400.0 * VALID_DAYS,
         text_of(form, "metering_point"),
-        number_of(
-            form, "power_kw", make_notice("field_connection_power", "The connection power"), 1e6
-        )
-        if has_power
-        else 0.0,
+        _power_kw(form),
     )
     return encode_invitation(invitation)
 

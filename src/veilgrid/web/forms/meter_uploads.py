@@ -18,6 +18,7 @@ import numpy as np
 from veilgrid.community.deployment_file import METER_FILES_FOLDER, DeploymentFile
 from veilgrid.errors import Finding, InputError, VeilgridError
 from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, make_folder, write_file
+from veilgrid.i18n.notices import Notice, as_finding, make_notice
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.meters.files import append_settings, is_meter_file
 from veilgrid.scenario.meters.model import MeterOptions
@@ -31,12 +32,17 @@ from veilgrid.scenario.meters.settings import (
     is_valid,
 )
 from veilgrid.tables.reader import Diagnostics, format_names
-from veilgrid.web.forms.fields import findings_of
+from veilgrid.web.forms.fields import findings_of, form_error
 
 _NAME_LENGTH_MAX: Final = 200
 _PREFIX: Final = ".upload-"
 _BATCHES_MAX: Final = 5
 """A new upload discards the oldest batches beyond this many, whose questions nobody answered."""
+_NO_QUESTION: Final = make_notice("upload_no_question", "No file waits for an answer any more.")
+_DISCARDED: Final = make_notice(
+    "upload_discarded", "The files that waited for answers are not stored."
+)
+_UNANSWERED: Final = make_notice("upload_unanswered", "Answer every question.")
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +69,7 @@ class Asked:
 class Outcome:
     """What the page shows after an upload or an answer."""
 
-    messages: list[str] = field(default_factory=list)
+    messages: list[Notice | str] = field(default_factory=list)
     problems: list[Finding] = field(default_factory=list)
     asked: Asked | None = None
 
@@ -77,7 +83,8 @@ class MeterUploads:
 
     def upload(self, uploads: Sequence[tuple[str, bytes]]) -> Outcome:
         """Store each readable file under a name that is not in use."""
-        outcome = Outcome(problems=[] if uploads else [Finding("", "Choose at least one file.")])
+        no_file = make_notice("upload_no_file", "Choose at least one file.")
+        outcome = Outcome(problems=[] if uploads else [as_finding(no_file)])
         batch = self.folder / f"{_PREFIX}{secrets.token_hex(16)}"
         try:
             older = sorted(self.folder.glob(f"{_PREFIX}*"), key=lambda path: path.stat().st_mtime)
@@ -87,7 +94,7 @@ class MeterUploads:
             for path, content in uploads:
                 name = PurePosixPath(path.replace("\\", "/")).name
                 if problem := _check_name(name, batch):
-                    outcome.problems += [Finding(name, "is not stored"), problem]
+                    outcome.problems += [_not_stored(name), problem]
                 else:
                     write_file(batch / name, content, mode=PRIVATE_FILE)
             self._store_batch(batch, outcome)
@@ -104,12 +111,12 @@ class MeterUploads:
             question = self._store_batch(batch, outcome) if is_known else None
             asked = outcome.asked
             if question is None or asked is None:
-                outcome.problems.append(Finding("", "No file waits for an answer any more."))
+                outcome.problems.append(as_finding(_NO_QUESTION))
             elif fields.get("action") == "discard":
                 shutil.rmtree(batch)
-                outcome = Outcome(["The files that waited for answers are not stored."])
+                outcome = Outcome([_DISCARDED])
             elif fields.get("file") != asked.file or not (answers := _answers(question, fields)):
-                outcome.problems.append(Finding("", "Answer every question."))
+                outcome.problems.append(as_finding(_UNANSWERED))
             else:
                 append_settings(batch / SETTINGS_FILE, format_sections([question.section(answers)]))
                 self._store_batch(batch, outcome)
@@ -130,22 +137,26 @@ class MeterUploads:
                     outcome.asked = Asked(name, path.name, first.finding, _fields(first))
                 continue
             except VeilgridError as error:
-                outcome.problems += [Finding(path.name, "is not stored"), *findings_of(error)[:5]]
+                outcome.problems += [_not_stored(path.name), *findings_of(error)[:5]]
             path.unlink()
         if first is None:
             shutil.rmtree(batch)
         return first
 
-    def _store(self, staged: Path) -> list[str]:
+    def _store(self, staged: Path) -> list[Notice | str]:
         """Read a file as billing would, and link it into place, which never replaces a file."""
         name, answers = staged.name, staged.with_name(SETTINGS_FILE)
         if (self.folder / name).exists():
             if (self.folder / name).is_file() and (
                 self.folder / name
             ).read_bytes() == staged.read_bytes():
-                return [f"{name} is stored already."]
-            advice = "give a correction another name"
-            raise InputError([Finding("A file of that name", "has other content", advice)])
+                return [make_notice("upload_known", "{name} is stored already.", name=name)]
+            raise form_error(
+                make_notice(
+                    "upload_name_taken",
+                    "A file of that name has other content. Give a correction another name.",
+                )
+            )
         paths = [path for path in (self.folder / SETTINGS_FILE, answers) if path.is_file()]
         settings = [InputFile(SETTINGS_FILE, path.read_bytes()) for path in paths]
         meter_count, details = _check_meters(staged, settings, self.deployment)
@@ -154,7 +165,15 @@ class MeterUploads:
             answers.unlink()
             details.append(f"The answers are saved in {METER_FILES_FOLDER}/{SETTINGS_FILE}.")
         os.link(staged, self.folder / name)
-        return [f"{name} is stored, with {meter_count} meter{'s' * (meter_count != 1)}.", *details]
+        if meter_count == 1:
+            return [
+                make_notice("upload_one", "{name} is stored, with 1 meter.", name=name),
+                *details,
+            ]
+        stored = make_notice(
+            "upload_many", "{name} is stored, with {count} meters.", name=name, count=meter_count
+        )
+        return [stored, *details]
 
     def _needs_answers(self, staged: Path, settings: Sequence[InputFile]) -> bool:
         try:
@@ -164,18 +183,28 @@ class MeterUploads:
         return False
 
 
+def _not_stored(name: str) -> Finding:
+    return as_finding(make_notice("upload_rejected", "{name} is not stored.", name=name))
+
+
 def _not_writable(error: OSError) -> Finding:
     return Finding(METER_FILES_FOLDER, f"cannot be written ({error.strerror})")
 
 
 def _check_name(name: str, batch: Path) -> Finding | None:
     if name[:1] in ".~" or not name.isprintable() or len(name.encode()) > _NAME_LENGTH_MAX:
-        return Finding("its name", "is hidden, too long or damaged", "rename it")
-    if not is_meter_file(name):
-        return Finding("its name", "is not that of a meter file")
-    if (batch / name).exists():
-        return Finding("its name", "is that of another file of this upload", "rename it")
-    return None
+        problem = make_notice(
+            "upload_bad_name", "Its name is hidden, too long or damaged. Rename it."
+        )
+    elif not is_meter_file(name):
+        problem = make_notice("upload_other_kind", "Its name is not that of a meter file.")
+    elif (batch / name).exists():
+        problem = make_notice(
+            "upload_same_name", "Its name is that of another file of this upload. Rename it."
+        )
+    else:
+        return None
+    return as_finding(problem)
 
 
 def _fields(question: Question) -> list[Field]:

@@ -10,19 +10,29 @@ from starlette.datastructures import FormData
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
+from veilgrid.community.settings import Settings
 from veilgrid.community.state import StateError
 from veilgrid.errors import VeilgridError
 from veilgrid.home.devices.wishes import Departure, Wishes, load_wishes, save_wishes
 from veilgrid.i18n.notices import make_notice
 from veilgrid.web.forms.fields import findings_of, form_error, number_of, text_of
+from veilgrid.web.forms.supplier import FIELDS, save_supplier_fields, supplier_fields
+from veilgrid.web.host import HostFiles
 from veilgrid.web.member.home import Car
 from veilgrid.web.member.view import MemberView, member_view, read_own_scenario
-from veilgrid.web.rendering import host_state, render_page
+from veilgrid.web.rendering import host_state, render_page, state_of
 
 
 def member_page(request: Request, view: MemberView, status: int = 200, **context: Any) -> Response:
     """Render the page of a site."""
-    return render_page(request, "member.html.j2", view, status, **context)
+    supplier = context.get("form_values")
+    if supplier is None and state_of(request).token is not None:
+        host = host_state(request, "site")[0]
+        process = _process_of(host, view.site)
+        if process.deployment.gate_closure_time:
+            supplier = host.try_read(host.folder, lambda _: supplier_fields(process, view.site))
+            view.problems.extend(host.problems)
+    return render_page(request, "member.html.j2", view, status, supplier=supplier, **context)
 
 
 def diagnostics_page(request: Request) -> Response:
@@ -36,20 +46,32 @@ def change_wishes(request: Request, form: FormData) -> Response:
     """Apply one control of the member's page."""
     host, processes = host_state(request, "site")
     view = member_view(host, processes, text_of(form, "site"))
-    process = next(p for p in host.with_role("site") if view.site in p.me.buses)
+    process, context = _process_of(host, view.site), dict[str, Any]()
     try:
-        try:
-            stored = load_wishes(process)
-        except StateError:  # Control is paused, and resuming it is the way to start again.
-            if text_of(form, "action") != "resume":
-                raise
-            stored = {bus: Wishes(is_paused=True) for bus in process.me.buses}
-        now = host.now_in(read_own_scenario(host, process))
-        wishes = _changed(stored.get(view.site, Wishes()), form, view, now)
-        save_wishes(process, stored | {view.site: wishes})
+        if text_of(form, "action") == "supplier":
+            context["form_values"] = {name: text_of(form, name) for name in FIELDS}
+            save_supplier_fields(process, view.site, form)
+        else:
+            _save_wishes(host, process, view, form)
     except VeilgridError as error:
-        return member_page(request, view, 422, problems=findings_of(error))
+        return member_page(request, view, 422, problems=findings_of(error), **context)
     return RedirectResponse(f"member?{urlencode({'site': view.site})}", 303)
+
+
+def _process_of(host: HostFiles, site: str) -> Settings:
+    return next(process for process in host.with_role("site") if site in process.me.buses)
+
+
+def _save_wishes(host: HostFiles, process: Settings, view: MemberView, form: FormData) -> None:
+    try:
+        stored = load_wishes(process)
+    except StateError:  # Control is paused, and resuming it is the way to start again.
+        if text_of(form, "action") != "resume":
+            raise
+        stored = {bus: Wishes(is_paused=True) for bus in process.me.buses}
+    now = host.now_in(read_own_scenario(host, process))
+    wishes = _changed(stored.get(view.site, Wishes()), form, view, now)
+    save_wishes(process, stored | {view.site: wishes})
 
 
 def _changed(wishes: Wishes, form: FormData, view: MemberView, now: datetime) -> Wishes:

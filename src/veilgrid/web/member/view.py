@@ -153,8 +153,9 @@ class StatementEntry(msgspec.Struct, frozen=True, kw_only=True):
     url, terms_url
         The statement's path without the extension ``.html``, ``.csv`` or ``.json``, and the path of
         the period's prices and fees.
-    warnings
-        What this host has noticed about the bill, such as a difference from its own readings.
+    warnings, is_doubtful
+        What this host has noticed about the bill, such as a difference from its own readings, and
+        whether that is more than the estimates which the statement names itself.
     """
 
     number: str
@@ -174,6 +175,7 @@ class StatementEntry(msgspec.Struct, frozen=True, kw_only=True):
     url: str
     terms_url: str
     warnings: list[str]
+    is_doubtful: bool
 
 
 class Measured(msgspec.Struct, frozen=True):
@@ -602,4 +604,5 @@ def _entry(
         url=f"{url}/statements/{statement.file_stem}",
         terms_url=f"{url}/terms.json",
         warnings=[str(warning) for warning in closed.bill.remarks],
+        is_doubtful=any(not w.where.startswith("member ") for w in closed.bill.remarks),
     )
