@@ -52,12 +52,6 @@ class Interpretation(Finding):
     __slots__ = ()
 
 
-class NightWithoutRows(Interpretation):
-    """A warning that a table of generation has no rows for the night, which counts as zero."""
-
-    __slots__ = ()
-
-
 class RowsOutsideHorizon(Finding):
     """A warning that some rows of a table are not needed."""
 

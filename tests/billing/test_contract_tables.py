@@ -184,6 +184,12 @@ def test_weekday_tariffs(text, cost):
     assert column(with_tariff(text), "total_alone")["anna"] == cost
 
 
+def test_a_producer_whose_readings_have_no_direction_is_not_billed_as_a_consumer():
+    members = table("member,role\nanna,\nben,\ncafe,producer\nschool,producer\n")
+    with pytest.raises(InputError, match="column cafe: states no direction"):
+        bill_of(june(), members=members)
+
+
 def test_weekdays_wrap_around_the_week():
     assert parse_weekdays("Fri - Mon, wed") == {4, 5, 6, 0, 2}
     assert parse_weekdays("Mon-Frx") is None

@@ -20,6 +20,7 @@ from veilgrid.cli.billing.bill import bill as bill_command
 from veilgrid.cli.verify import verify
 from veilgrid.errors import InputError, SetupError, VeilgridError
 from veilgrid.invoicing import issuing, register
+from veilgrid.report.statements import save_bill
 
 JUNE = "2025-06-01_2025-06-02"
 NEXT_TENANT = TABLE.replace("Anna Müller-Dvořák", "Nora Neu")
@@ -226,6 +227,14 @@ def test_a_closed_period_pins_how_the_files_are_read(office, without_files):
     office.rejects(r"sales tax \[%\] is not read", "--vat", 20, month=7)
     office.bill("--vat", 20, "--change-terms", month=7)
     assert office.bill("--vat", 20, month=8)["folder"]
+
+
+def test_save_bill_compares_the_reading_as_the_command_does(tmp_path):
+    save_bill(bill_of(readings()[:48]), tmp_path)
+    july = bill_of(readings(month=7)[:48].drop(columns="ben"))
+    with pytest.raises(InputError, match="billed ben, for whom"):
+        save_bill(july, tmp_path)
+    assert save_bill(july, tmp_path, confirm_missing=True).is_new
 
 
 def test_advance_payments_and_a_shared_meter_appear_on_the_documents(office):

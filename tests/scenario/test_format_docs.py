@@ -4,12 +4,12 @@ import re
 from pathlib import Path
 
 from veilgrid.grid.devices import DEVICE_KINDS
-from veilgrid.scenario.downloads.price_formula import FORMULA_KEYS
-from veilgrid.scenario.downloads.sources import SOURCE_KEYS
 from veilgrid.scenario.files.branches import BRANCH_COLUMNS
 from veilgrid.scenario.files.devices import DEVICE_COLUMNS, EXTRA_DEVICE_COLUMNS
 from veilgrid.scenario.load import FILES
 from veilgrid.scenario.settings import KEYS
+from veilgrid.scenario.sources.options import SOURCE_KEYS
+from veilgrid.scenario.tariff.formula import FORMULA_KEYS
 
 DOCS = Path(__file__).parents[2] / "docs"
 

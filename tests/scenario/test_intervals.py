@@ -115,11 +115,11 @@ def test_times_without_a_date_hold_on_every_day(day: str, days: int, are_ends: b
     ("rows", "problem"),
     [
         (["2026-05-04 00:00", "2026-05-04 00:00"], "is already in row 2"),
-        (["2026-05-04 00:00", "soon"], "is 'soon', a time is needed"),
-        (["13/04/2026 00:00", "04/13/2026 00:30"], "day first in some rows"),
-        (["2026-05-04 00:10", "2026-05-04 00:40"], "do not fit them"),
+        (["2026-05-04 00:00", "soon"], "is 'soon', but a date and a time are needed"),
+        (["13/04/2026 00:00", "04/13/2026 00:30"], "whether the day or the month is first"),
+        (["2026-05-04 00:10", "2026-05-04 00:40"], "1 of 48 intervals are present, missing: 2026"),
         (["2026-05-04 00:00", "2026-05-04 00:30"], "2 of 48 intervals are present, missing: 2026"),
-        (["2026-03-29 02:00", "2026-03-29 03:00"], "which daylight saving skips"),
+        (["2026-03-29 02:00", "2026-03-29 03:00"], "covers 2026-03-29, but the period begins"),
     ],
 )
 def test_invalid_times_are_reported(rows: list[str], problem: str) -> None:
@@ -142,13 +142,26 @@ def test_a_header_without_rows_is_rejected() -> None:
         scenario_of("2026-05-04", "time,buy,sell\n")
 
 
-@pytest.mark.parametrize("cell", ["NaN", "inf", "", "about 3"])
+@pytest.mark.parametrize("cell", ["NaN", "inf", "", "3 or 4"])
 def test_only_the_row_without_an_interval_number_is_reported(cell: str) -> None:
     """The other rows must not get the advice to write times."""
     rows = [f"{t},80,40" for t in range(24)]
     rows[3] = f"{cell},80,40"
     with pytest.raises(ScenarioError) as caught:
         scenario_of("2026-05-04", "interval,buy,sell\n" + "\n".join(rows))
-    first, *others = [finding.where for finding in caught.value.findings]
-    assert first == "tariff.csv row 5, column interval"
-    assert others == ["tariff.csv"], "an interval is missing"
+    assert [error.where for error in caught.value.findings] == ["tariff.csv row 5, column interval"]
+
+
+def test_a_value_at_a_time_that_the_clocks_skip_is_reported_and_not_read() -> None:
+    rows = "".join(f"2026-03-29 {hour:02}:00,{hour},0\n" for hour in range(24))
+    read = scenario_of("2026-03-29", "time,buy,sell\n" + rows)
+    np.testing.assert_array_equal(read.buy[::2], [0, 1, *range(3, 24)])
+    assert any(remark.where == "tariff.csv row 4, column time" for remark in read.remarks)
+
+
+def test_dates_that_may_be_days_or_months_apart_do_not_hold_for_ever() -> None:
+    tariff = "date,buy,sell\n01/01/2026,100,0\n01/07/2026,200,0\n"
+    with pytest.raises(ScenarioError, match="covers 2026-01-01 to 2026-01-07"):
+        scenario_of("2026-05-04", tariff)
+    read = scenario_of("2026-05-04", tariff, settings='[tariff]\ndates = "day first"')
+    assert set(read.buy) == {100.0}

@@ -614,7 +614,7 @@ def test_negative_generation_beside_an_export_that_counts_as_zero_is_rejected():
 def test_columns_that_may_be_one_meter_are_rejected_in_two_tables(first, second, kwh):
     files = {
         "a_kwh.csv": table(**{first: SUN}, dirk=CAFE + 1, eva=BEN + 1),
-        "b_kwh.csv": table(**{second: kwh.round(3)}, ben=BEN, cafe=CAFE + 2),
+        "readings_kwh.csv": table(**{second: kwh.round(3)}, ben=BEN, cafe=CAFE + 2),
     }
     with pytest.raises(InputError, match="may belong to one meter") as caught:
         read(files)
@@ -691,7 +691,7 @@ def test_a_balance_is_rejected_beside_a_stated_import_and_in_another_table():
         ({"anna_Bezug_kwh.csv": table(value=DRAWN)}, ""),
     ):
         with pytest.raises(InputError, match="may belong to the meter anna"):
-            read(file | {"b_kwh.csv": second}, settings=settings)
+            read(file | {"readings_kwh.csv": second}, settings=settings)
 
 
 def advised_setting(text):
@@ -773,7 +773,7 @@ def test_a_stated_export_stays_with_its_own_import():
 
 
 def test_meters_with_similar_names_in_two_tables_stay_apart_if_that_is_stated():
-    kitchen = {"b_kwh.csv": table(school_kitchen=ANNA, ben=BEN, cafe=CAFE)}
+    kitchen = {"readings_kwh.csv": table(school_kitchen=ANNA, ben=BEN, cafe=CAFE)}
     others = {"dirk": CAFE + 1, "eva": BEN + 1}
     files = kitchen | {"a_kwh.csv": table(school_import=2 * ANNA, **others)}
     meters = read(files, settings='columns = { "school kitchen" = "import" }').meters

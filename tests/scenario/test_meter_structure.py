@@ -182,7 +182,8 @@ def test_two_downloads_of_one_member_are_one_meter(read_folder, first, second, h
             for month, rows in (("early", slice(72)), ("late", slice(72, None)))
             for name, kwh in (("anna", ANNA), ("ben", BEN))
         },
-        {"house.csv": table(anna=ANNA, ben=BEN, cafe=CAFE)},
+        {"house.csv": table(anna_import=ANNA, ben=BEN, cafe=CAFE)},
+        {"readings.csv": table(anna=ANNA, ben=BEN, cafe=CAFE)},
         {
             "early.csv": table(HOURS[:72], anna=ANNA[:72]),
             "late.csv": table(HOURS[72:], anna=ANNA[72:]),
@@ -424,3 +425,69 @@ def test_a_homes_export_in_any_order_and_with_any_name_gives_its_energy_or_a_que
         np.testing.assert_allclose(meters[name].import_kwh, drawn, atol=1e-9, err_msg=text[:400])
         np.testing.assert_allclose(meters[name].export_kwh, fed_in, atol=1e-9, err_msg=text[:400])
     assert accepted >= 12
+
+
+WEEKS = pd.date_range("2026-06-01", periods=14 * 24, freq="h")
+NOISE = np.random.default_rng(1).uniform(0.7, 1.3, len(WEEKS))
+HOUSEHOLD = (np.resize(ANNA[:24], len(WEEKS)) * NOISE).round(3)
+
+
+def weeks(columns, times=WEEKS):
+    return pd.DataFrame(columns, times).to_csv(index_label="time")
+
+
+def test_a_file_in_a_folder_becomes_several_members_only_if_the_user_says_so(read_folder):
+    files = {"huber.csv": frame({"Xa": ANNA, "Xb": BEN, "Xc": CAFE})}
+    with pytest.raises(UnclearInput, match="may be one member's export") as caught:
+        read_folder(files)
+    assert list(read_folder(files, names=["Xa", "Xb", "Xc"])) == ["Xa", "Xb", "Xc"]
+    assert list(read_folder({"meters.toml": tried_setting(caught.value)})) == ["Xa", "Xb", "Xc"]
+
+
+def test_import_beside_the_whole_generation_is_not_taken_for_import_and_export(read_folder):
+    with pytest.raises(UnclearInput, match="has no known direction"):
+        read_folder({"anna.csv": frame({"Xa": DRAWN, "Xb": SUN})})
+
+
+def test_a_series_without_a_direction_is_consumption_only_with_a_daily_rhythm(read_folder):
+    river = np.interp(np.arange(len(WEEKS)), [0, 80, 150, 260, 336], [3, 2, 7, 5, 3]).round(3)
+    assert read_folder({"a.csv": weeks({"kWh": HOUSEHOLD})})["a"].directions == ("net",)
+    with pytest.raises(UnclearInput, match="no daily rhythm"):
+        read_folder({"a.csv": weeks({"kWh": river})})
+
+
+def test_export_in_a_title_is_a_direction_only_if_the_values_follow_the_sun(read_folder):
+    files = {
+        f"{name}.csv": "Data export\n" + frame({"kWh": kwh})
+        for name, kwh in (("anna", ANNA), ("roof", SUN))
+    }
+    meters = read_folder(files)
+    assert_energy(meters["anna"], ANNA, 0 * ANNA)
+    assert_energy(meters["roof"], 0 * SUN, SUN)
+
+
+def test_a_sawtooth_is_no_register_unless_the_user_says_so(read_folder):
+    kwh = (40 + 7 * np.arange(len(WEEKS)) % 90) / 1000
+    with pytest.raises(UnclearInput, match="cumulative") as caught:
+        read_folder({"anna.csv": weeks({"import": kwh})})
+    assert_energy(read_folder({"meters.toml": tried_setting(caught.value)})["anna"], kwh, 0 * kwh)
+
+
+@pytest.mark.parametrize(
+    ("values", "minutes", "is_read"),
+    [
+        (HOUSEHOLD + 1, 60, True),
+        (HOUSEHOLD + 1, 15, False),  # It may be kW.
+        (1000 * HOUSEHOLD, 60, False),
+        (HOUSEHOLD / 100, 60, False),  # It may be a firm's MWh.
+        (5000 + HOUSEHOLD.cumsum().round(3), 15, True),
+    ],
+)
+def test_values_give_the_unit_only_if_no_other_fits(read_folder, values, minutes, is_read):
+    times = pd.date_range("2026-06-01", periods=len(values), freq=f"{minutes}min")
+    files = {"anna.csv": weeks({"Consumption": values}, times)}
+    if is_read:
+        assert read_folder(files, unit="")["anna"].reading.startswith("kWh")
+    else:
+        with pytest.raises(UnclearInput, match="does not state its unit"):
+            read_folder(files, unit="")

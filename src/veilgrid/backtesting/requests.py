@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from veilgrid.control.flexibility.terms import Firm, Request
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
-from veilgrid.scenario.timestamps import parse_times
+from veilgrid.scenario.series.times import parse_times
 from veilgrid.tables.reader import (
     Diagnostics,
     Row,
@@ -114,9 +114,9 @@ def read_requests(path: str | Path, horizon: Horizon) -> tuple[list[Request], li
     for column in ("start", "end") if table.rows else ():
         minutes, problems = parse_times([row.cells[column] for row in table.rows], horizon)
         times.append((first_s + 60.0 * minutes).tolist())
-        for problem in problems:
-            where = table.cell_location(table.rows[problem.positions[0]].line, column)
-            diagnostics.add_error(where, problem.problem, "write a time such as 2025-03-01 18:00")
+        for index, problem in problems.items():
+            where = table.cell_location(table.rows[index].line, column)
+            diagnostics.add_error(where, problem, "write a time such as 2025-03-01 18:00")
     requests = []
     for row, start_s, stop_s in zip(table.rows, *times, strict=True):
         limits = [_read_limit(table, row, column, diagnostics) for column in _LIMIT_COLUMNS]

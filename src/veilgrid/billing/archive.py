@@ -220,6 +220,9 @@ def close_period(
     archive: Path,
     render: Callable[[Bill], Mapping[str, bytes]] = lambda _: {},
     same_person: Collection[str] = (),
+    *,
+    change_terms: bool = False,
+    confirm_missing: bool = False,
 ) -> ClosedBill:
     """Store a bill, as a correction if its period is closed, and not at all if nothing changed.
 
@@ -228,10 +231,12 @@ def close_period(
     Raises
     ------
     InputError
-        As `draft_closing` does.
+        As `draft_closing` does, and as `check_same_reading` does unless ``change_terms`` is true.
     """
     with locked(archive):
         closed = draft_closing(bill, archive, same_person)
+        if closed.is_new and not change_terms:
+            check_same_reading(bill, archive, confirm_missing=confirm_missing)
         if closed.is_new:
             store_closing(closed, render, is_invoiced=False)
     return closed

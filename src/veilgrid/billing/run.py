@@ -192,8 +192,10 @@ def bill(
     diagnostics.warnings += prices.losing_price_warnings(terms)
     substation_kwh = meters.substation_series(main_meter, terms, diagnostics)
     matched = meters.match_meters(data, terms)
-    table_name = members_file.name if members_file else ""
-    meters.check_assignment(data, terms, matched, listed, table_name, diagnostics)
+    meters.check_roles(terms, matched, contracts.is_producer, diagnostics)
+    meters.check_assignment(
+        data, terms, matched, listed, members_file.name if members_file else "", diagnostics
+    )
     series = meters.complete_series(terms, matched)
     if not series:
         raise InputError([Finding(data.source, "has no readings of any member in the period")])

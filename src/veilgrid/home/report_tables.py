@@ -18,8 +18,9 @@ from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.files import write_file
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.discovery import InputFile, match_files, may_be_input, refers_to_table
-from veilgrid.scenario.downloads.time_columns import TIME_ALIASES, in_time_zone, parse_zone
-from veilgrid.scenario.timestamps import parse_time, parse_times
+from veilgrid.scenario.series.time_columns import TIME_ALIASES, in_time_zone, parse_zone
+from veilgrid.scenario.series.times import TIME_ADVICE, parse_times
+from veilgrid.scenario.timestamps import parse_time
 from veilgrid.tables.reader import (
     Diagnostics,
     HeaderMatcher,
@@ -163,7 +164,9 @@ def _rows(
     file: InputFile | None, schema: TableSchema, horizon: Horizon | None, diagnostics: Diagnostics
 ) -> Iterator[tuple[Table, Row, str]]:
     """Yield each row with its time in ISO 8601, or with nothing if an optional time is absent."""
-    sheet = read_sheet(file.name, file.data, HeaderMatcher(schema), diagnostics) if file else None
+    sheet = (
+        read_sheet(file.name, file.content, HeaderMatcher(schema), diagnostics) if file else None
+    )
     if file is None or sheet is None:
         return
     header = sheet.rows[HeaderMatcher(schema).find_header_row(sheet.rows)[0]][1]
@@ -204,11 +207,9 @@ def _times(
                     table.cell_location(row.line, "time"), problem, "e.g. 2026-05-04T21:45:00+02:00"
                 )
         return times
-    minutes, errors = parse_times(texts, horizon)
-    for error in errors:
-        diagnostics.add_error(
-            table.cell_location(rows[error.positions[0]].line, "time"), error.problem, error.advice
-        )
+    minutes, problems = parse_times(texts, horizon)
+    for index, problem in problems.items():
+        diagnostics.add_error(table.cell_location(rows[index].line, "time"), problem, TIME_ADVICE)
     return {
         row.line: (
             datetime.fromisoformat(horizon.start) + timedelta(minutes=offset_minutes)

@@ -29,8 +29,8 @@ from veilgrid.grid.contract import CONTROL_RATES, Contract
 from veilgrid.grid.network import BusId, Floats
 from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.i18n.notices import Notice, as_finding, make_notice
-from veilgrid.scenario.downloads.price_formula import UNUSUAL_PRICE_PER_KWH
 from veilgrid.scenario.scenario import Scenario
+from veilgrid.scenario.tariff.formula import UNUSUAL_PRICE_PER_KWH
 
 CONTROL_RATES_FILE: Final = ".control-rates"
 """The file of a snapshot with the rates from the charter that no scenario file can hold."""

@@ -28,9 +28,9 @@ from veilgrid.home.report_tables import (
 )
 from veilgrid.plan.carry_over import with_initial_energy
 from veilgrid.scenario.discovery import match_files, unused_files
-from veilgrid.scenario.downloads.uneven import overlaps
 from veilgrid.scenario.plausibility import power_ceiling
 from veilgrid.scenario.scenario import Scenario
+from veilgrid.scenario.series.resampling import overlaps
 from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.reader import (
     Diagnostics,

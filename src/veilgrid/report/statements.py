@@ -7,7 +7,7 @@ been archived; after that it can only be corrected.
 
 from collections import Counter
 from collections.abc import Collection, Sequence
-from functools import cache
+from functools import cache, partial
 from os import PathLike
 from pathlib import Path
 from typing import Any
@@ -34,21 +34,36 @@ from veilgrid.tables.reader import csv_text
 
 
 def save_bill(
-    bill: Bill, folder: str | PathLike[str], *, same_person: Collection[str] = ()
+    bill: Bill,
+    folder: str | PathLike[str],
+    *,
+    same_person: Collection[str] = (),
+    change_terms: bool = False,
+    confirm_missing: bool = False,
+    language: str = "en",
 ) -> ClosedBill:
     """Close the bill's period in an archive folder, with statements and the operator's table.
 
     A closed period never changes. If the bill differs from the stored one, it is saved as a
     correction. The result has the ``bill`` that is now in force and its ``folder``.
     ``same_person`` are the members whose new name is that of the person who was billed.
+    ``change_terms`` accepts that the files are read differently from the period before, and
+    ``confirm_missing`` that one of its meters is gone. ``language`` is ``en`` or ``de``.
 
     Raises
     ------
     InputError
-        If the period overlaps another closed period, or a correction leaves out a billed member or
-        has another recipient.
+        If the period overlaps another closed period, a correction leaves out a billed member or
+        has another recipient, or the files are read differently without a confirmation.
     """
-    return close_period(bill, Path(folder), render_files, same_person)
+    return close_period(
+        bill,
+        Path(folder),
+        partial(render_files, language=language),
+        same_person,
+        change_terms=change_terms,
+        confirm_missing=confirm_missing,
+    )
 
 
 def render_files(bill: Bill, language: str = "en") -> dict[str, bytes]:

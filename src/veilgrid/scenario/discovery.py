@@ -6,15 +6,13 @@ workbook ``scenario.xlsx``. The name identifies the table and, if it ends with o
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from veilgrid.errors import SupersededTable
-from veilgrid.scenario.settings import toml_line
 from veilgrid.tables.cells import Sheet
 from veilgrid.tables.diagnostics import Diagnostics, suggest_name
 from veilgrid.tables.encoding import fold_name
-from veilgrid.tables.reader import csv_text, parse_number
 from veilgrid.tables.units import stem_and_unit
 from veilgrid.tables.workbook import is_workbook, read_sheets
 
@@ -42,11 +40,19 @@ class InputFile:
         The name that is shown in messages.
     unit
         The unit at the end of the name, or empty if there is none.
+    sheet
+        The cells of a sheet, which has no ``data``.
     """
 
     name: str
     data: bytes = field(repr=False)
     unit: str = ""
+    sheet: Sheet | None = field(default=None, repr=False, compare=False)
+
+    @property
+    def content(self) -> bytes | Sheet:
+        """What the readers of tables take."""
+        return self.sheet or self.data
 
 
 def refers_to_table(name: str, standard_names: Sequence[str]) -> bool:
@@ -145,22 +151,5 @@ def _tables_in(
                 "is not read: it is not a table of the scenario format",
             )
         else:
-            is_settings = match[0].endswith(".toml")
-            text = _sheet_to_toml(sheet) if is_settings else _sheet_to_csv(sheet)
-            yield match[0], InputFile(f"{name} sheet {sheet.name}", text.encode(), match[1])
-
-
-def _sheet_to_csv(sheet: Sheet) -> str:
-    """Convert a sheet to CSV text in which every row keeps its row number."""
-    rows = dict(sheet.rows)
-    first, *others = (rows.get(line, []) for line in range(1, max(rows) + 1))
-    return csv_text(first, others)
-
-
-def _sheet_to_toml(sheet: Sheet) -> str:
-    """Convert a sheet with the columns key and value to TOML text."""
-    lines = []
-    for _, (key, value, *_) in ((line, [*cells, ""]) for line, cells in sheet.rows):
-        if key and value and key.casefold() != "key":
-            lines.append(toml_line(key, value) if parse_number(value)[1] else f"{key} = {value}")
-    return "\n".join(lines)
+            cells = replace(sheet, separator=",")  # Its texts have decimal points, as a CSV file's.
+            yield match[0], InputFile(f"{name} sheet {sheet.name}", b"", match[1], cells)

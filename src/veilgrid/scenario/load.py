@@ -14,22 +14,24 @@ from typing import Any
 
 from veilgrid.scenario import members
 from veilgrid.scenario.discovery import InputFile, match_files, refers_to_table, unused_files
-from veilgrid.scenario.downloads.sources import SourceOptions, read_sources, section_header
 from veilgrid.scenario.files.branches import read_branches
 from veilgrid.scenario.files.buses import build_network, read_buses
 from veilgrid.scenario.files.contracts import CONTRACT_FILES, read_contracts
 from veilgrid.scenario.files.devices import OPTIONAL_DEVICE_FILES, build_devices, read_device_rows
 from veilgrid.scenario.files.time_series import (
-    fixed_tariff,
     read_device_series,
     read_loads,
     read_tariff,
+    tariff_source,
 )
-from veilgrid.scenario.metered.exports import convert_exports
+from veilgrid.scenario.meters.settings import SETTINGS_FILE as METER_SETTINGS_FILE
+from veilgrid.scenario.meters.settings import read_sections
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.plausibility import check_plausible
 from veilgrid.scenario.settings import FILE as SETTINGS_FILE
 from veilgrid.scenario.settings import read_settings
+from veilgrid.scenario.sources.options import SourceOptions, read_sources, section_header
+from veilgrid.scenario.tariff.table import fixed_prices
 from veilgrid.scenario.time_axis import read_horizon
 from veilgrid.tables.reader import Diagnostics, format_names, suggest_name
 
@@ -72,16 +74,15 @@ def read_files(
     -------
     The fields of a Scenario, or ``None`` if there is an error; and all errors and warnings.
     """
-    draft = _start_draft(files, own_buses, best_effort=best_effort)
-    metered = convert_exports(draft, files, only_load=True)
-    metered.apply(draft)
-    scenario_fields, horizon, count = _read_tables(draft), draft.horizon, draft.priced_intervals
+    draft = start_draft(files, own_buses, best_effort=best_effort)
+    scenario_fields, horizon = read_tables(draft), draft.horizon
     if scenario_fields or horizon is None or "interval_count" in draft.settings:
         return scenario_fields, draft.diagnostics
+    count = draft.tables["tariff.csv"].covered_intervals if "tariff.csv" in draft.tables else 0
     if count >= SHORTENED_FRACTION_MIN * horizon.interval_count:
-        shorter = metered.apply(_start_draft(files, own_buses, best_effort=best_effort))
+        shorter = start_draft(files, own_buses, best_effort=best_effort)
         shorter.horizon = replace(horizon, interval_count=count)
-        if scenario_fields := _read_tables(shorter):
+        if scenario_fields := read_tables(shorter):
             end, full_count = horizon.local_time(count), horizon.interval_count
             problem = f"ends at {end:%H:%M}, so {count} of {full_count} intervals are planned"
             advice = "add the prices of the day before to have the rest estimated"
@@ -90,7 +91,7 @@ def read_files(
     return None, draft.diagnostics
 
 
-def _start_draft(
+def start_draft(
     files: Mapping[str, bytes], own_buses: tuple[str, ...] | None = None, *, best_effort: bool
 ) -> PartialScenario:
     """Read the settings, and assign the other files to the tables that they hold."""
@@ -112,12 +113,15 @@ def _start_draft(
         {name: others[name] for name in others if name not in unused}, FILES, diagnostics
     )
     if SETTINGS_FILE in tables and SETTINGS_FILE not in files:
-        settings = read_settings(tables[SETTINGS_FILE].data, diagnostics)
+        settings = read_settings(tables[SETTINGS_FILE].content, diagnostics)
     draft = PartialScenario(
         tables, diagnostics, best_effort, settings, unused_files=unused, own_buses=own_buses
     )
     if SETTINGS_FILE in tables:
         draft.horizon = read_horizon(settings, diagnostics)
+    if METER_SETTINGS_FILE in files:
+        meter_settings = InputFile(METER_SETTINGS_FILE, files[METER_SETTINGS_FILE])
+        draft.meter_sections = read_sections(meter_settings, diagnostics)
     for table, entries in sources.items():
         _add_sources(draft, tables, table, entries, files)
     for name in unused:
@@ -158,7 +162,7 @@ def _add_sources(
             )
             del tables[table]
         else:
-            sources = [SourceOptions(), *sources]
+            sources = [SourceOptions(table=table), *sources]
     draft.sources[table] = sources
     for source in sources:
         if source.file in files:
@@ -177,7 +181,8 @@ def _add_sources(
             draft.diagnostics.add_error(table, problem, 'name its file there with file = "..."')
 
 
-def _read_tables(draft: PartialScenario) -> dict[str, Any] | None:
+def read_tables(draft: PartialScenario) -> dict[str, Any] | None:
+    """Return the fields of a Scenario, or ``None`` if the draft's diagnostics have an error."""
     diagnostics = draft.diagnostics
     members.set_default_base_voltage(draft)
     _check_required_files(draft)
@@ -219,7 +224,7 @@ def _check_required_files(draft: PartialScenario) -> None:
     optional = set(members.NETWORK_FILES if members.lacks_network(draft) else ())
     if "load_power_factor" in draft.settings or not draft.settings:
         optional.add("load_q_mvar.csv")
-    if fixed_tariff(draft):
+    if fixed_prices(tariff_source(draft), 0):
         optional.add("tariff.csv")
     for file, role in REQUIRED_FILES.items():
         if file not in draft.files and file not in optional:

@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Final
 
 from veilgrid.grid.network import Branch, Bus, BusId
+from veilgrid.scenario.files.time_series import read_load_table
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.settings import FILE as SETTINGS_FILE
 from veilgrid.tables.diagnostics import suggest_name
@@ -35,8 +36,8 @@ def infer_members(draft: PartialScenario) -> None:
     """Take the members from the load table if there is no ``buses.csv``."""
     if "buses.csv" in draft.files or _LOADS not in draft.files:
         return
-    names = draft.member_names(_LOADS)
-    if names:
+    table = read_load_table(draft, _LOADS, None)
+    if names := list(table.series) if table else []:
         slack = draft.settings.get("slack_bus")
         draft.buses = [
             Bus(name=BusId(name), kind="slack" if name == slack else "customer") for name in names

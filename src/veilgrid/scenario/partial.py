@@ -1,37 +1,35 @@
 """The state that the readers of a scenario's files share, and their access to its tables.
 
-A member is a customer of the community. A source is one file of a time series table, with the
-options from its section of ``scenario.toml``; a part is a set of its rows with one time axis.
+A source is one file of a time series table, with the options from its section of
+``scenario.toml``.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from itertools import chain
 from typing import Any, Final
 
-import numpy as np
-
+from veilgrid.errors import InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Branch, Bus, Floats
 from veilgrid.scenario.discovery import InputFile
-from veilgrid.scenario.downloads import layout
-from veilgrid.scenario.downloads.raw_table import RawTable
-from veilgrid.scenario.downloads.series import AlignedColumn, ParsedPart, read_part
-from veilgrid.scenario.downloads.sources import TARIFF_FILE, SourceOptions, section_header
-from veilgrid.scenario.downloads.time_columns import TIME_ALIASES, TIME_COLUMNS
-from veilgrid.scenario.resample import RowAlignment, read_values
-from veilgrid.scenario.tariff.table import PRICE_ALIASES, without_notes
-from veilgrid.tables.reader import (
-    Diagnostics,
-    HeaderMatcher,
-    Row,
-    Table,
-    TableSchema,
-    read_sheet,
-    read_table,
-)
+from veilgrid.scenario.sources.options import LOAD_FILE, SourceOptions, section_header
+from veilgrid.scenario.sources.parts import Request
+from veilgrid.scenario.sources.reader import SeriesTable, SourceReader
+from veilgrid.scenario.sources.table import SourceTable
+from veilgrid.tables.aliases import DEVICE_SYNONYMS
+from veilgrid.tables.encoding import fold_name
+from veilgrid.tables.reader import Diagnostics, Row, Table, TableSchema, read_table
 from veilgrid.tables.units import unit_of
 
+MEASURED_FILES: Final = {
+    "load_p_mw.csv": "MW",
+    "load_q_mvar.csv": "Mvar",
+    "available_mw.csv": "MW",
+    "heat_mw.csv": "MW",
+}
+"""The tables that hold measurements, with the unit in which they are returned."""
 _UNIT_TEMPLATES: Final = {
     "mw": "{}W",
     "mvar": "{}var",
@@ -42,6 +40,7 @@ _UNIT_TEMPLATES: Final = {
 """The standard units, as templates for the prefix of a scenario's ``power_unit``."""
 _SINGLE_MEMBER: Final = "home"
 """The name of the member if the load table is one meter's export and no owner is known."""
+_PLANT_KINDS: Final = ("pv", "wind", *DEVICE_SYNONYMS["pv"], *DEVICE_SYNONYMS["wind"])
 
 
 @dataclass
@@ -64,16 +63,16 @@ class PartialScenario:
         Each device's row with its parsed values, and the whole table of ``devices.csv``.
     series
         The devices' time series, by name (such as ``available_mw``) and device.
-    alignments
-        By file, the alignment of its rows with the intervals.
+    tables
+        The time series tables that have been read, by their standard names.
     sources, downloads
         The sections of the settings for each table, and the files that they name.
     unused_files
         The files that look like tables but have no standard name and that no section names.
-    summed_columns
-        By file and name, the columns whose sum is a series that has no column of that name.
-    priced_intervals
-        If the tariff ends before the horizon does, the number of intervals that it covers.
+    meter_sections
+        The sections of ``meters.toml``, which apply to the meter exports among the loads.
+    is_recording
+        True if the horizon is to follow the measurements, which may have gaps and feed-in.
     own_buses
         In a member's folder, the only buses that need a load; otherwise ``None``.
     """
@@ -90,12 +89,12 @@ class PartialScenario:
     devices: list[tuple[Row, dict[str, Any]]] = field(default_factory=list)
     devices_table: Table | None = None
     series: dict[str, dict[str, Floats]] = field(default_factory=dict)
-    alignments: dict[str, RowAlignment] = field(default_factory=dict)
+    tables: dict[str, SeriesTable] = field(default_factory=dict)
     sources: dict[str, list[SourceOptions]] = field(default_factory=dict)
     downloads: dict[str, InputFile] = field(default_factory=dict)
     unused_files: Sequence[str] = ()
-    summed_columns: dict[tuple[str, str], list[AlignedColumn]] = field(default_factory=dict)
-    priced_intervals: int = 0
+    meter_sections: Sequence[Mapping[str, Any]] = ()
+    is_recording: bool = False
     own_buses: tuple[str, ...] | None = None
 
     def read_entity_table(
@@ -114,7 +113,7 @@ class PartialScenario:
             aliases={"bus": ("member",)} if "bus" in required else {},
             currency=self.settings.get("currency", ""),
         )
-        return read_table(self.files[file].name, self.files[file].data, schema, self.diagnostics)
+        return read_table(self.files[file].name, self.files[file].content, schema, self.diagnostics)
 
     def download_advice(self, file: str) -> str:
         """Return advice on using an unread file as the missing table; empty if none is unread."""
@@ -123,43 +122,12 @@ class PartialScenario:
         setting = f'file = "{self.unused_files[0]}" under {section_header(file)}'
         return f"; if it has another name, write e.g. {setting} in scenario.toml"
 
-    def member_names(self, file: str) -> list[str]:
-        """Return the members whose loads a table holds.
-
-        The export of a single meter belongs to the owner of the devices, or else to ``home``.
-        """
-        names: list[str] = []
-        diagnostics = Diagnostics()
-        for source, data_file in self.sources_of(file):
-            if source.columns:
-                names += source.columns
-                continue
-            matcher = HeaderMatcher(
-                TableSchema(required=(), optional=TIME_COLUMNS, aliases=TIME_ALIASES)
-            )
-            sheet = read_sheet(
-                data_file.name, data_file.data, matcher, diagnostics, allows_json=True
-            )
-            if sheet is not None:
-                listed = layout.member_names(
-                    RawTable(data_file.name, file, sheet, source, matcher, diagnostics)
-                )
-                names += [self.device_owner()] if listed is None else listed
-        if not names:
-            self.diagnostics.errors += diagnostics.errors
-            problem = "names no member"
-            self.diagnostics.add_error(
-                self.files[file].name, problem, "give every member a column of numbers"
-            )
-        return list(dict.fromkeys(names))
-
-    def device_owner(self) -> str:
-        """Return the member that owns all devices, or else ``home``."""
-        table = replace(self, diagnostics=Diagnostics()).read_entity_table(
-            "devices.csv", ("device", "bus", "kind")
-        )
-        owners = {row.cells["bus"] for row in table.rows} if table else set()
-        return owners.pop() if len(owners) == 1 else _SINGLE_MEMBER
+    @cached_property
+    def _device_kinds(self) -> list[tuple[str, str]]:
+        """The bus and the kind of each device. Errors are reported when the devices are read."""
+        quiet = replace(self, diagnostics=Diagnostics())
+        table = quiet.read_entity_table("devices.csv", ("device", "bus", "kind"))
+        return [(row.cells["bus"], row.cells["kind"]) for row in table.rows] if table else []
 
     def _configured_unit(self, column: str) -> str:
         """Return the unit that the settings define for a standard column, or an empty string."""
@@ -183,122 +151,77 @@ class PartialScenario:
     def read_time_series(
         self,
         file: str,
-        names: Sequence[str],
+        names: Sequence[str] | None,
         unit: str = "",
-        required: Sequence[str] = (),
-        optional: Sequence[str] = (),
         *,
         needed: Sequence[str] = (),
-    ) -> Table | None:
-        """Read a time series table, which may be spread over several downloaded files.
+        check: Callable[[float], str] | None = None,
+    ) -> SeriesTable | None:
+        """Read the series of ``names`` in ``unit``; ``None`` if the table is absent or unusable.
 
-        The result's header contains those ``names`` that have a series, and :meth:`series_values`
-        returns them in ``unit``. If only one name is ``needed``, an unlabelled series is assigned
-        to it.
+        If only one name is ``needed``, a series without a name is its series. Without ``names``,
+        the table lists the members, and the export of a single meter belongs to the owner of the
+        devices, or else to ``home``. ``check`` returns the problem with a value.
         """
-        if file not in self.files:
+        if file not in self.files or self.horizon is None:
             return None
-        schema = TableSchema(
-            required=required,
-            optional=[*optional, *(column for column in TIME_COLUMNS if column not in names)],
-            entity_columns=names,
-            entity_unit=unit,
-            aliases={
-                column: [alias for alias in aliases if alias not in names]
-                for column, aliases in (
-                    TIME_ALIASES | (PRICE_ALIASES if "buy" in required else {})
-                ).items()
-                if column not in names
-            },
-            hours=self.horizon.hours if self.horizon else 1.0,
-            currency=self.settings.get("currency", ""),
-        )
-        mapped = {name for source in self.sources.get(file, ()) for name in source.columns}
-        unmapped = [name for name in needed if name not in mapped]
-        results = [
-            self._read_source(file, source, data_file, schema, unmapped)
-            for source, data_file in self.sources_of(file)
-        ]
-        return self._combine_tables(file, results) if results and all(results) else None
+        sources = list(self.sources_of(file))
+        mapped = {name for source, _ in sources for name in source.columns}
+        unnamed = [name for name in needed if name not in mapped]
+        owners = list(dict.fromkeys(bus for bus, _ in self._device_kinds)) if names is None else []
+        if names is None and sum(not source.columns for source, _ in sources) == 1:
+            unnamed = owners if len(owners) == 1 else [_SINGLE_MEMBER]
+        result, error_count, is_usable = SeriesTable(), len(self.diagnostics.errors), bool(sources)
+        for source, data_file in sources:
+            request = Request(
+                horizon=self.horizon,
+                unit=unit,
+                default_unit=self.series_unit(data_file, unit),
+                check=check,
+                is_recording=self.is_recording and file in MEASURED_FILES,
+            )
+            schema = TableSchema(
+                required=(),
+                entity_columns=owners if names is None else names,
+                entity_unit=unit,
+                file_units={"*": source.unit},
+                hours=self.horizon.hours,
+            )
+            try:
+                reader = SourceReader(
+                    table=SourceTable.open(data_file, source, schema, self.diagnostics),
+                    request=request,
+                    default_name=unnamed[0] if len(unnamed) == 1 else "",
+                    is_open=names is None,
+                    read_elsewhere=self._mapped_columns(source.file),
+                    meter_sections=self.meter_sections,
+                    plant_owners=self._plant_owners() if file == LOAD_FILE else (),
+                    unknown=result.unknown,
+                )
+                result.add(reader.parts(), reader.table, request)
+            except InputError as error:
+                self.diagnostics.errors += error.findings
+                is_usable = False
+        result.is_valid = len(self.diagnostics.errors) == error_count
+        if is_usable:
+            self.tables[file] = result
+        return result if is_usable else None
 
     def sources_of(self, file: str) -> Iterator[tuple[SourceOptions, InputFile]]:
         """Yield each file of a table with the settings for reading it."""
-        for source in self.sources.get(file, [SourceOptions()]):
+        for source in self.sources.get(file, [SourceOptions(table=file)]):
             data_file = self.downloads.get(source.file) if source.file else self.files.get(file)
             if data_file is not None:
                 yield source, data_file
 
-    def _read_source(
-        self,
-        file: str,
-        source: SourceOptions,
-        data_file: InputFile,
-        schema: TableSchema,
-        needed: Sequence[str],
-    ) -> list[ParsedPart]:
-        """Read one file of a table; the result is empty if it is not usable."""
-        prices = (*schema.required, *schema.optional)
-        file_units = {
-            column: source.unit or self._configured_unit(column)
-            for column in prices
-            if not schema.is_text(column)
-        }
-        file_units["*"] = source.unit or self.series_unit(data_file, schema.entity_unit)
-        schema = replace(
-            schema, file_units={column: unit for column, unit in file_units.items() if unit}
-        )
-        matcher = HeaderMatcher(schema)
-        sheet = read_sheet(
-            data_file.name, data_file.data, matcher, self.diagnostics, allows_json=True
-        )
-        if sheet is None:
-            return []
-        if file == TARIFF_FILE:
-            sheet = without_notes(data_file.name, sheet, self.diagnostics)
-        error_count = len(self.diagnostics.errors)
-        raw_table = RawTable(data_file.name, file, sheet, source, matcher, self.diagnostics)
-        raw_table.read_elsewhere = {
-            raw_table.find_column(entry)
-            for other in chain.from_iterable(self.sources.values())
-            if source.file and other.file == source.file
-            for entry in chain.from_iterable(other.columns.values())
-        }
-        zone, parts = raw_table.zone(), layout.find_parts(raw_table, needed)
-        if len(self.diagnostics.errors) > error_count:
-            return []
-        is_price = not schema.entity_unit or "/" in schema.entity_unit
-        tables = [
-            read_part(raw_table, part, self.horizon, zone, is_price=is_price) for part in parts
-        ]
-        return [table for table in tables if table] if all(tables) else []
+    def _mapped_columns(self, name: str) -> list[str]:
+        """Return the columns that any section reads from a file."""
+        sources = [own for own in chain(*self.sources.values()) if name and own.file == name]
+        return [entry for source in sources for entry in chain(*source.columns.values())]
 
-    def _combine_tables(self, file: str, results: Sequence[Sequence[ParsedPart]]) -> Table:
-        """Return one table whose header names the series of all files."""
-        name = self.files[file].name
-        standard_parts = [part for parts in results for part in parts if not part.columns]
-        table = (
-            replace(standard_parts[0].table, file=name) if standard_parts else Table(name, (), ())
-        )
-        if standard_parts and standard_parts[0].alignment:
-            self.alignments[name] = standard_parts[0].alignment
-        if file == TARIFF_FILE:
-            self.priced_intervals = results[0][0].covered_intervals
-        for parts in results:
-            series: dict[str, list[AlignedColumn]] = {}
-            for part in parts:
-                others = [] if part.columns or part is standard_parts[0] else part.table.header
-                named_columns = [
-                    (column, AlignedColumn(part.table, part.alignment, column)) for column in others
-                ]
-                for member, column in (*part.columns, *named_columns):
-                    if member not in TIME_COLUMNS or part.columns:
-                        series.setdefault(member, []).append(column)
-            for member in series.keys() & set(table.header):
-                problem = f"has a series for {member}, and so has another file or section"
-                self.diagnostics.add_error(parts[0].table.file, problem, "keep one of them")
-            self.summed_columns |= {(name, member): columns for member, columns in series.items()}
-            table = replace(table, header=tuple(dict.fromkeys((*table.header, *series))))
-        return table
+    def _plant_owners(self) -> set[str]:
+        kinds = self._device_kinds if self.is_recording else ()
+        return {fold_name(bus) for bus, kind in kinds if kind.replace("_", " ") in _PLANT_KINDS}
 
     def series_unit(self, data_file: InputFile, unit: str) -> str:
         """Return the unit of a file's numbers according to its name or the settings, if any."""
@@ -310,67 +233,7 @@ class PartialScenario:
         is_standard_unit = unit_of(data_file.unit) == unit_of(unit)
         return stated if stated and is_standard_unit else data_file.unit or stated
 
-    def series_values(
-        self,
-        table: Table,
-        columns: Sequence[str],
-        check_value: Callable[[float], str] = lambda value: "",  # noqa: ARG005 - no rule by default
-    ) -> Floats | None:
-        """Return series of a table as (column, interval); see :func:`read_values`."""
-        direct_columns = [
-            column for column in columns if (table.file, column) not in self.summed_columns
-        ]
-        if len(direct_columns) == len(columns):
-            return read_values(
-                table, self.alignments.get(table.file), columns, self.diagnostics, check_value
-            )
-        direct_values = (
-            self.series_values(table, direct_columns, check_value) if direct_columns else None
-        )
-        series = (
-            {} if direct_values is None else dict(zip(direct_columns, direct_values, strict=True))
-        )
-        for column in columns:
-            if (
-                column not in direct_columns
-                and (total := self._sum_columns(table.file, column, check_value)) is not None
-            ):
-                series[column] = total
-        return np.array([series[name] for name in columns]) if len(series) == len(columns) else None
-
-    def _sum_columns(
-        self, file: str, name: str, check_value: Callable[[float], str]
-    ) -> Floats | None:
-        terms = []
-        for summand in self.summed_columns[file, name]:
-            if summand.alignment is None:
-                return None
-            values = read_values(
-                summand.table, summand.alignment, [summand.name], self.diagnostics, check_value
-            )
-            if values is None:
-                return None
-            terms.append(summand.sign * values[0])
-        total: Floats = np.sum(terms, axis=0)
-        total[np.abs(total) < 1e-15] = 0.0
-        if problem := check_value(float(total.min())):
-            self.diagnostics.add_error(
-                self._cell_location(file, int(total.argmin()), name), f"gives a sum that {problem}"
-            )
-            return None
-        return total
-
-    def cell_location(self, file: str, interval: int, column: str) -> str:
+    def cell_location(self, file: str, interval: int, name: str) -> str:
         """Return the location of an interval's cell for a message."""
-        return (
-            self._cell_location(self.files[file].name, interval, column)
-            if file in self.files
-            else file
-        )
-
-    def _cell_location(self, file: str, interval: int, column: str) -> str:
-        for summand in self.summed_columns.get((file, column), ())[:1]:
-            if summand.alignment:
-                return summand.table.cell_location(summand.alignment.lines[interval], summand.name)
-        row = f" row {self.alignments[file].lines[interval]}," if file in self.alignments else ""
-        return f"{file}{row} column {column}"
+        series = self.tables[file].series.get(name) if file in self.tables else None
+        return series.location(interval) if series else file

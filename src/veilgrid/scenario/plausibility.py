@@ -130,13 +130,8 @@ def _check_peak_charges(scenario_fields: dict[str, Any], draft: PartialScenario)
     charged = [
         str(contract.bus) for contract in scenario_fields["contracts"] if contract.peak_price > 0.0
     ]
-    alignments = [draft.alignments.get(file)]
-    alignments += [
-        part.alignment for bus in charged for part in draft.summed_columns.get((file, bus), ())
-    ]
-    if charged and any(
-        alignment and alignment.rows.size > len(alignment.lines) for alignment in alignments
-    ):
+    loads = draft.tables["load_p_mw.csv"].series
+    if any(loads[bus].is_averaged for bus in charged if bus in loads):
         problem = f"applies to means over {minutes} minutes, which hide the shorter peaks in {file}"
         advice = "set interval_minutes to the period of the peak charge, usually 15"
         draft.diagnostics.add_warning("contracts.csv column peak_price", problem, advice)

@@ -8,6 +8,7 @@ import numpy as np
 
 from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.scenario._toml import parse_toml
+from veilgrid.tables.cells import Sheet
 from veilgrid.tables.reader import (
     Diagnostics,
     decode_text,
@@ -80,9 +81,19 @@ def read_toml(file: str, data: bytes, diagnostics: Diagnostics) -> dict[str, Any
     return None if text is None else parse_toml(file, text, diagnostics)
 
 
-def read_settings(data: bytes, diagnostics: Diagnostics) -> dict[str, Any]:
+def _keys_of(sheet: Sheet) -> dict[str, Any]:
+    """Return the settings in a sheet with the columns key and value."""
+    raw: dict[str, Any] = {}
+    for _, (key, value, *_) in ((line, [*cells, ""]) for line, cells in sheet.rows):
+        if key and value and key.casefold() != "key":
+            number, problem = parse_number(value)
+            raw[key] = number if key in NUMBER_SETTINGS and not problem else value
+    return raw
+
+
+def read_settings(data: bytes | Sheet, diagnostics: Diagnostics) -> dict[str, Any]:
     """Return the valid settings with their defaults, and report the invalid ones."""
-    raw = read_toml(FILE, data, diagnostics)
+    raw = _keys_of(data) if isinstance(data, Sheet) else read_toml(FILE, data, diagnostics)
     if raw is None:
         return {}
     sections = {}

@@ -1,18 +1,11 @@
 """Parse dates and times in the forms that people, meters and markets use."""
 
 import re
-from collections import Counter
-from collections.abc import Sequence
-from dataclasses import dataclass, replace
-from datetime import UTC, date, datetime, timedelta, timezone, tzinfo
+from datetime import UTC, date, datetime, timedelta, timezone
 from functools import lru_cache
-from itertools import pairwise
-from typing import Final, NamedTuple
-
-import numpy as np
+from typing import Final
 
 from veilgrid.grid.horizon import Horizon
-from veilgrid.grid.network import Floats, Integers
 
 _DATE: Final = (
     r"(?P<year>\d{4})(?P<s>[-/.])(?P<month>\d\d?)(?P=s)(?P<day>\d\d?)"
@@ -62,141 +55,6 @@ _DATE_PARTS: Final = ("year", "month", "day")
 _DAY: Final = timedelta(days=1)
 
 
-FORMAT_ADVICE: Final = "write times as 2026-05-04 00:15"
-OFFSET_ADVICE: Final = "write times with their offset, as 2026-05-04T00:15+02:00"
-
-
-@dataclass(frozen=True, slots=True)
-class TimestampProblem:
-    """An error that prevents timestamps from being aligned with a horizon.
-
-    It is returned, not raised. ``positions`` holds the indices of the affected rows within the
-    column.
-    """
-
-    positions: Sequence[int]
-    problem: str
-    advice: str = FORMAT_ADVICE
-
-
-def parse_times(texts: Sequence[str], horizon: Horizon) -> tuple[Floats, list[TimestampProblem]]:
-    """Return the minutes from the start of the horizon to each time, and the errors.
-
-    An invalid time is NaN. Times without an offset are in the horizon's time zone. The
-    two passes of the hour that is repeated in autumn are told apart by the order of the rows.
-    """
-    first, end = horizon.local_time(0).date(), horizon.local_time(horizon.interval_count).date()
-    interpretations = [parse_time(text, first) for text in texts]
-    valid = [index for index, pair in enumerate(interpretations) if pair != (None, None)]
-    minutes, errors = np.full(len(texts), np.nan), []
-    if invalid := [index for index, pair in enumerate(interpretations) if pair == (None, None)]:
-        text = texts[invalid[0]]
-        errors.append(
-            TimestampProblem(invalid, f"is {text[:40]!r}, a time is needed" if text else "is empty")
-        )
-    if not valid:
-        return minutes, errors
-    orders = [
-        [time for index in valid if (time := interpretations[index][order])] for order in (0, 1)
-    ]
-    orders = [times for times in orders if len(times) == len(valid)]
-    if not orders:
-        problem = "has the day first in some rows and the month first in others"
-        return minutes, [TimestampProblem(range(len(texts)), problem)]
-
-    def plausibility(times: Sequence[datetime]) -> tuple[int, int]:
-        """Prefer the date order with consecutive days, then that with more rows in the horizon."""
-        days = [time.date() for time in times]
-        return -(max(days) - min(days)).days, sum(first <= day <= end for day in days)
-
-    times = max(orders, key=plausibility)
-    text = texts[valid[0]]
-    if times[0].tzinfo is None and parse_time(text, first) != parse_time(text, first + _DAY):
-        times = _with_day_rollover(times)
-    minutes[valid], dst_errors = _minutes_since_start(times, horizon)
-    errors += [
-        replace(error, positions=[valid[index] for index in error.positions])
-        for error in dst_errors
-    ]
-    return _without_jitter(minutes), errors
-
-
-def _without_jitter(minutes: Floats) -> Floats:
-    """Round times to whole minutes if rows are minutes apart, to remove a logger's delay."""
-    steps = np.diff(np.unique(minutes[np.isfinite(minutes)]))
-    return np.round(minutes) if len(steps) and steps.min() >= 2.0 else minutes
-
-
-def _with_day_rollover(times: Sequence[datetime]) -> list[datetime]:
-    """Advance the date wherever times without a date decrease by more than half a day."""
-    days, dated = 0, list(times[:1])
-    for before, time in pairwise(times):
-        days += before - time > timedelta(hours=12)
-        dated.append(time + timedelta(days=days))
-    return dated
-
-
-class DailyTimes(NamedTuple):
-    """Times without a date on every day of a horizon.
-
-    Attributes
-    ----------
-    begins
-        The start of each occurrence, in minutes after the start of the horizon.
-    rows
-        The index of the text that each occurrence comes from.
-    are_ends
-        True if the texts are end times. ``begins`` holds start times in either case.
-    """
-
-    begins: Floats
-    rows: Integers
-    are_ends: bool
-
-
-def repeat_daily(
-    texts: Sequence[str], horizon: Horizon, *, are_ends: bool = False
-) -> DailyTimes | None:
-    """Repeat times without a date on every day of a horizon, or return ``None`` if impossible.
-
-    A time that daylight saving skips does not occur on that day, and a repeated one occurs twice.
-    Times that end at midnight but do not begin there are read as end times.
-    """
-    first, end = (horizon.local_time(index).date() for index in (0, horizon.interval_count))
-    local_times: list[datetime] = []
-    for text in texts:
-        time = parse_time(text, first)[0]
-        if time is None or time.tzinfo is not None or time == parse_time(text, end + _DAY)[0]:
-            return None
-        local_times.append(time)
-    if len({local_time.time() for local_time in local_times}) < len(local_times):
-        return None
-    local_times = _with_day_rollover(local_times)
-    if len(local_times) > 1:
-        are_ends |= (
-            local_times[0].hour + local_times[0].minute > 0
-            and local_times[-1] == local_times[0].replace(hour=0, minute=0) + _DAY
-        )
-        local_times = [
-            local_time - are_ends * (local_times[1] - local_times[0]) for local_time in local_times
-        ]
-    start, zone = datetime.fromisoformat(horizon.start), horizon.zone
-    occurrences = [
-        ((moment - start).total_seconds() / 60.0, index)
-        for day in range(-1, (end - first).days + 2)
-        for index, local_time in enumerate(local_times)
-        for moment in _local_instants(local_time + day * _DAY, zone)
-    ]
-    begins, rows = zip(*occurrences, strict=True)
-    return DailyTimes(np.array(begins), np.array(rows), are_ends)
-
-
-def _local_instants(local_time: datetime, zone: tzinfo) -> list[datetime]:
-    """Return the instants at which a zone's clock shows a time: one, or none or two at DST."""
-    early, late = (local_time.replace(tzinfo=zone, fold=fold).astimezone(UTC) for fold in (0, 1))
-    return [early] if early == late else [early, late] if early < late else []
-
-
 def interval_at(text: str, horizon: Horizon, earliest: int = 0) -> int | str:
     """Return the interval that starts at a time, or a message that explains why none does.
 
@@ -218,44 +76,6 @@ def interval_at(text: str, horizon: Horizon, earliest: int = 0) -> int | str:
         before, following = (f"{horizon.local_time(interval + index):%H:%M}" for index in (0, 1))
         return f"is {text}, intervals begin at {before} and {following}"
     return interval
-
-
-def _minutes_since_start(
-    times: Sequence[datetime], horizon: Horizon
-) -> tuple[Floats, list[TimestampProblem]]:
-    start, zone = datetime.fromisoformat(horizon.start), horizon.zone
-    minutes, seen = np.zeros(len(times)), Counter[datetime]()
-    ambiguous: list[int] = []
-    skipped: list[int] = []
-    direction = -1 if times[-1].replace(tzinfo=None) < times[0].replace(tzinfo=None) else 1
-    for index in range(len(times))[::direction]:
-        moment = times[index]
-        if moment.tzinfo is None:
-            moments = _local_instants(moment, zone)
-            if len(moments) > 1:
-                ambiguous.append(index)
-                seen[moment] += 1
-            elif not moments:
-                skipped.append(index)
-            moment = moments[seen[moment] > 1] if moments else moment.replace(tzinfo=zone)
-        minutes[index] = (moment - start).total_seconds() / 60.0
-    errors = []
-    # 02:00 may stand for the moment at which clocks jump to 03:00, unless 03:00 has a row too.
-    others = np.delete(minutes, skipped)
-    if skipped := sorted(
-        index for index in skipped if times[index].minute or minutes[index] in others
-    ):
-        problem = f"is {times[skipped[0]]}, which daylight saving skips in {horizon.time_zone}"
-        errors.append(TimestampProblem(skipped, problem, OFFSET_ADVICE))
-    ordinary = np.delete(minutes, [*ambiguous, *skipped])[::direction]
-    ordinary = ordinary[(ordinary >= 0.0) & (ordinary <= horizon.minutes)]
-    ambiguous = [index for index in ambiguous if 0.0 <= minutes[index] <= horizon.minutes]
-    if any(seen[times[index]] > 1 for index in ambiguous) and bool((np.diff(ordinary) < 0.0).any()):
-        problem = f"is {times[ambiguous[0]]}, which occurs twice that day, and rows are unsorted"
-        errors.append(TimestampProblem(ambiguous, problem, OFFSET_ADVICE))
-    for error in errors:
-        minutes[list(error.positions)] = np.nan
-    return minutes, errors
 
 
 ParsedTime = datetime | None

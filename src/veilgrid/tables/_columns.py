@@ -5,7 +5,7 @@ reduced to its lower-case letters and digits, by which spellings are compared.
 """
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
 from functools import cached_property
@@ -224,6 +224,11 @@ class HeaderMatcher:
                 ]
         return [HeaderMatch(column, None, NO_UNIT) for column in self.columns_by_stem.get(key, ())]
 
+    def names_series(self, cell: str) -> bool:
+        """Return whether a header cell names a known column of numbers."""
+        matches = self.match_cell(cell) if cell else []
+        return any(not self.schema.is_text(match.column) for match in matches)
+
     def _accepts_unit(self, column: str, unit: Unit, stem: str) -> bool:
         """Return whether a column accepts a unit that does not contradict its own name."""
         target_unit, name_unit = self.schema.unit_of(column), stem_and_unit(column)[1]
@@ -272,13 +277,16 @@ class HeaderMatcher:
         units: Sequence[str],
         body: Sequence[NumberedRow],
         diagnostics: Diagnostics,
+        skipped: Collection[int] = (),
     ) -> list[Column] | None:
         """Identify the columns of a table, or report the errors and return ``None``.
 
         ``location`` is the file and row of the ``header``, and ``units`` is the row of units, if
-        any.
+        any. The caller has accounted for the ``skipped`` positions.
         """
         error_count = len(diagnostics.errors)
+        titles = [cell or "-" * (position in skipped) for position, cell in enumerate(header)]
+        header = ["" if position in skipped else cell for position, cell in enumerate(header)]
         columns: dict[int, Column] = {}
         unitless: dict[str, str] = {}
         for column, (position, match) in self._match_header(location, header, diagnostics).items():
@@ -300,7 +308,7 @@ class HeaderMatcher:
             if cell and position not in columns
         }
         is_complete = self._check_missing(location, columns, unitless, diagnostics)
-        _check_nameless(location, header, body, is_complete, diagnostics)
+        _check_nameless(location, titles, body, is_complete, diagnostics)
         return (
             [columns[position] for position in sorted(columns)]
             if len(diagnostics.errors) == error_count

@@ -36,11 +36,14 @@ class Numbers:
         Why a cell is invalid, by its text.
     unit
         The unit of the values, if the cells state one.
+    is_energy
+        True if the cells are energies, which have been converted to power.
     """
 
     values: NDArray[np.float64]
     problems: dict[str, str] = field(default_factory=dict)
     unit: Unit | None = None
+    is_energy: bool = False
 
 
 def parse_columns(
@@ -57,12 +60,7 @@ def parse_columns(
     replacements = normalise_numbers(file, parsed, separator, Diagnostics())
     results = []
     for cells, column, canonical in zip(columns, parsed, replacements, strict=True):
-        table, problems = dict.fromkeys(column.texts, math.nan), {}
-        for text in column.texts:
-            if not NO_READING.fullmatch(text):
-                table[text], problem = parse_number(canonical.get(text, text))
-                if problem:
-                    table[text], problems[text] = math.nan, problem
+        table, problems = _parse_texts(column, canonical)
         grouped = [
             text
             for text, numeral in column.noncanonical.items()
@@ -72,6 +70,43 @@ def parse_columns(
             diagnostics.add_warning(file, f"{text!r} is read as {table[text]:g}")
         results.append(Numbers(_look_up(table, cells), problems, column.target_unit))
     return results
+
+
+def convert_columns(
+    file: str,
+    columns: Sequence[tuple[str, Sequence[str], Unit | None]],
+    separator: str,
+    target: tuple[Unit | None, float],
+    diagnostics: Diagnostics,
+) -> list[Numbers]:
+    """Parse columns, each with its header and unit, and convert them in decimal arithmetic.
+
+    ``target`` is the unit of the result, and the hours over which an energy becomes a power.
+    """
+    parsed = [
+        NumericColumn(header, dict.fromkeys(cells), unit, target[0], header, target[1])
+        for header, cells, unit in columns
+    ]
+    replacements = normalise_numbers(file, parsed, separator, diagnostics)
+    results = []
+    for (_, cells, _), column, canonical in zip(columns, parsed, replacements, strict=True):
+        table, problems = _parse_texts(column, canonical)
+        unit = next(iter(column.units_in_cells()), None)
+        results.append(Numbers(_look_up(table, cells), problems, unit, column.is_energy_per_row()))
+    return results
+
+
+def _parse_texts(
+    column: NumericColumn, canonical: dict[str, str]
+) -> tuple[dict[str, float], dict[str, str]]:
+    """Return the number of each distinct cell, and the problems of the invalid ones."""
+    table, problems = dict.fromkeys(column.texts, math.nan), {}
+    for text in column.texts:
+        if not NO_READING.fullmatch(text):
+            table[text], problem = parse_number(canonical.get(text, text))
+            if problem:
+                table[text], problems[text] = math.nan, problem
+    return table, problems
 
 
 def _are_plain(lines: str) -> bool:

@@ -55,6 +55,7 @@ __all__ = [
     "Row",
     "Table",
     "TableSchema",
+    "check_rows_above_header",
     "check_unknown_columns",
     "csv_text",
     "decode_text",
@@ -70,6 +71,7 @@ __all__ = [
     "read_sheet",
     "read_table",
     "suggest_name",
+    "without_comments",
 ]
 
 TOTALS_LABEL = re.compile(
@@ -141,10 +143,6 @@ class Table:
         The units of the numeric columns, where the format or the file defines one.
     kilo_columns
         The columns that the file gives in kW, kWh or similar. Messages use these units.
-    energy_columns
-        The columns that the file gives as energy per row and that are returned as power.
-    original_headers
-        The file's own header of columns that were renamed, for use in messages.
     """
 
     file: str
@@ -153,8 +151,6 @@ class Table:
     header_line: int = 1
     units: Mapping[str, Unit] = field(default_factory=dict, repr=False)
     kilo_columns: frozenset[str] = frozenset()
-    energy_columns: frozenset[str] = frozenset()
-    original_headers: Mapping[str, str] = field(default_factory=dict, repr=False)
 
     def numbers(self, column: str) -> NDArray[np.float64]:
         """Return the numbers of a column, (row,); NaN where a cell holds none."""
@@ -165,15 +161,13 @@ class Table:
 
     def cell_location(self, line: int, column: str) -> str:
         """Return the location of a cell for a message."""
-        name = self.original_headers.get(
-            column, rewrite_in_kilo(column) if column in self.kilo_columns else column
-        )
+        name = rewrite_in_kilo(column) if column in self.kilo_columns else column
         return f"{self.file} row {line}, column {name}"
 
 
 def read_table(
     file: str,
-    data: bytes,
+    data: bytes | Sheet,
     required: Sequence[str] | TableSchema,
     diagnostics: Diagnostics,
     optional: Sequence[str] = (),
@@ -200,20 +194,15 @@ def parse_table(
     diagnostics: Diagnostics,
     *,
     header_index: int | None = None,
-    has_timestamps: bool = False,
     track: Callable[[Sequence[NumberedRow]], Iterable[NumberedRow]] = iter,
 ) -> Table | None:
-    """Interpret the cells of a sheet; ``header_index`` is the index of the header if it is known.
-
-    A table with timestamps (``has_timestamps``) may cover more than is needed. Its malformed rows
-    are kept, with cells that report the error when they are read as numbers.
-    """
+    """Interpret the cells of a sheet; ``header_index`` is that of the header, if it is known."""
     schema = matcher.schema
     header_position = (
         matcher.find_header_row(sheet.rows)[0] if header_index is None else header_index
     )
     line, header = sheet.rows[header_position]
-    _check_rows_above_header(file, sheet.rows[: header_position + 1], diagnostics)
+    check_rows_above_header(file, sheet.rows[: header_position + 1], diagnostics)
     if len(header) > COLUMN_COUNT_MAX:
         problem = f"has {len(header)} columns, at most {COLUMN_COUNT_MAX}"
         diagnostics.add_error(f"{file} row {line}", problem)
@@ -229,12 +218,8 @@ def parse_table(
     text_positions = [
         column.position for column in columns if column.is_known and schema.is_text(column.name)
     ]
-    has_comments = any(not cells[0].startswith("#") for _, cells in body)
-    data = _without_comments(file, header, track(body), diagnostics, has_comments=has_comments)
-    if has_timestamps:
-        rows = list(_with_deferred_errors(columns, text_positions, data))
-    else:
-        rows = list(_well_formed(file, columns, text_positions, data, diagnostics))
+    data = without_comments(file, header, body, diagnostics, track)
+    rows = list(_well_formed(file, columns, text_positions, data, diagnostics))
     numeric_columns = _numeric_columns(columns, rows, schema)
     canonical_texts = normalise_numbers(
         file, list(numeric_columns.values()), sheet.separator, diagnostics
@@ -258,19 +243,20 @@ def parse_table(
             if column.target_unit
         },
         frozenset(column.name for column in columns if is_kilo(column.unit)),
-        frozenset(column.name for column in numeric_columns.values() if column.is_energy_per_row()),
     )
 
 
 def read_sheet(
     file: str,
-    data: bytes,
+    data: bytes | Sheet,
     matcher: HeaderMatcher,
     diagnostics: Diagnostics,
     *,
     allows_json: bool = False,
 ) -> Sheet | None:
     """Return the cells of a file or, for a workbook, of the sheet that matches the schema."""
+    if isinstance(data, Sheet):
+        return data
     content = decompress(file, data, diagnostics)
     if content is None:
         return None
@@ -299,7 +285,7 @@ def read_sheet(
     return best[0]
 
 
-def _check_rows_above_header(
+def check_rows_above_header(
     file: str, rows: Sequence[NumberedRow], diagnostics: Diagnostics
 ) -> None:
     """Warn that rows above the header are not read, and reject them if they look like data."""
@@ -318,20 +304,19 @@ def _check_rows_above_header(
         )
 
 
-def _without_comments(
+def without_comments(
     file: str,
     header: Sequence[str],
-    body: Iterable[NumberedRow],
+    body: Sequence[NumberedRow],
     diagnostics: Diagnostics,
-    *,
-    has_comments: bool,
+    track: Callable[[Sequence[NumberedRow]], Iterable[NumberedRow]] = iter,
 ) -> Iterator[NumberedRow]:
     """Leave out comments, code fences and repetitions of the header.
 
-    Rows that begin with ``#`` are comments if ``has_comments``. It is false if all rows begin that
-    way, in which case they are data.
+    Rows that begin with ``#`` are comments, unless all rows begin that way.
     """
-    for line, cells in body:
+    has_comments = any(not cells[0].startswith("#") for _, cells in body)
+    for line, cells in track(body):
         first = cells[0]
         if first.startswith("#") and has_comments and not SPREADSHEET_ERROR.fullmatch(first):
             if any(cells[1:]) and not re.match("#+ ", first):
@@ -384,26 +369,6 @@ def _well_formed(
             )
         else:
             yield line, cells
-
-
-def _with_deferred_errors(
-    columns: Sequence[Column], text_positions: Sequence[int], body: Iterable[NumberedRow]
-) -> Iterator[NumberedRow]:
-    """Pad rows that lack only unused cells; make the numbers of other ragged rows unreadable."""
-    width = 1 + max(column.position for column in columns)
-    needed = 1 + max((column.position for column in columns if column.is_known), default=0)
-    for line, cells in body:
-        error = _length_error(cells, width)
-        if error is None:
-            yield line, cells
-            continue
-        padded = [*cells, *[""] * width][:width]
-        if not needed <= len(cells) < width:
-            cell = InvalidCell.of(f"<{error[0]}>", f"is in a row that {error[0]}: {error[1]}")
-            padded = [
-                text if position in text_positions else cell for position, text in enumerate(padded)
-            ]
-        yield line, padded
 
 
 def _numeric_columns(

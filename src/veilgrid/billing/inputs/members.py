@@ -123,7 +123,7 @@ def read_member_table(
     named = {"end": "end", "meter": headers.get("meter", "meter")}
     return MemberTable(
         file=file.name,
-        headers={role: table.original_headers.get(name, name) for role, name in named.items()},
+        headers=named,
         rows=tuple(rows),
         has_shares=has_shares,
         is_percent=has_shares and _has_percent_sign(file, table.header.index("share")),

@@ -16,6 +16,7 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.meters.model import Meter, MeterData, MeterOptions
 from veilgrid.scenario.meters.reader import read_meters
+from veilgrid.scenario.meters.settings import advise
 from veilgrid.tables.reader import Diagnostics, format_names, suggest_name
 
 SUBSTATION: Final = "substation"
@@ -93,6 +94,25 @@ def check_assignment(
             problem = "has readings outside the membership, which are not billed"
             diagnostics.add_warning(meter.location(), problem)
     raise_errors(diagnostics)
+
+
+def check_roles(
+    terms: BillingTerms,
+    meters: Mapping[str, Meter],
+    roles: Mapping[str, bool],
+    diagnostics: Diagnostics,
+) -> None:
+    """Report a stated producer whose readings are all positive and have no direction."""
+    for connection in terms.connections():
+        meter = meters.get(connection.name)
+        if meter is None or not roles.get(connection.meter) or meter.directions != ("net",):
+            continue
+        if np.nansum(meter.import_kwh) and not np.nansum(meter.export_kwh):
+            file, column = meter.locations
+            problem = "states no direction and would be billed as consumption of a producer"
+            setting = advise(file, f'columns = {{ "{column}" = "export" }}')
+            advice = f'if it is feed-in, {setting}; otherwise "import"'
+            diagnostics.add_error(meter.location(), problem, advice)
 
 
 def complete_series(terms: BillingTerms, meters: Mapping[str, Meter]) -> dict[str, MeterSeries]:

@@ -19,10 +19,10 @@ from veilgrid.billing.terms_input import (
 )
 from veilgrid.errors import Finding
 from veilgrid.scenario.discovery import InputFile
-from veilgrid.scenario.downloads.price_formula import warn_of_high_price
-from veilgrid.scenario.files.time_series import BareMarketPrice
 from veilgrid.scenario.meters.model import MeterData
+from veilgrid.scenario.tariff.formula import warn_of_high_price
 from veilgrid.scenario.tariff.options import TariffOptions
+from veilgrid.scenario.tariff.table import BareMarketPrice
 from veilgrid.tables.reader import Diagnostics, format_names
 
 _DATED: Final = {
@@ -111,7 +111,7 @@ def read_price_terms(
         problem = f"is {rule}, which follows from the grid's buying and selling prices"
         diagnostics.add_error("--community-price", problem, "give them with --tariff")
     elif not community_price and "price" not in rates:
-        advice = f'give a price such as "0.12 {currency}/kWh", dynamic or mean'
+        advice = f'give a price such as "0.12 {currency}/kWh", clearing, dynamic or mean'
         diagnostics.add_error("--community-price", "is missing", advice)
     raise_errors(diagnostics)
     for role, (option, single, dated) in _DATED.items():

@@ -7,7 +7,7 @@ from typing import Final
 
 from veilgrid.billing.terms import PRICE_DECIMALS
 from veilgrid.billing.terms_input import price_max
-from veilgrid.scenario.downloads.price_formula import warn_of_high_price
+from veilgrid.scenario.tariff.formula import warn_of_high_price
 from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.reader import Diagnostics, Table, parse_quantity
 from veilgrid.tables.units import Unit, stem_and_unit

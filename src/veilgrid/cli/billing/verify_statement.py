@@ -14,6 +14,7 @@ from veilgrid.billing.archive import TERMS_FILE, load, load_terms
 from veilgrid.billing.inputs.meters import read_own_readings
 from veilgrid.billing.statements import STATEMENT_FORMAT, Statement
 from veilgrid.billing.verification import verify_statement
+from veilgrid.cli.billing.questions import with_answers
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.meters.model import MeterOptions
@@ -41,7 +42,9 @@ def check_statement(
         )
     terms, series, diagnostics = load_terms(terms_file), None, Diagnostics()
     if readings and statement.member in [member.name for member in terms.members]:
-        series = read_own_readings(readings, terms, statement.member, options, diagnostics)
+        series = with_answers(
+            lambda: read_own_readings(readings, terms, statement.member, options, diagnostics)
+        )
         print_warnings(diagnostics.warnings)
     result = verify_statement(statement, terms, series)
     if terms_path is None:

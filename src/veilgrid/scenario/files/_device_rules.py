@@ -20,7 +20,6 @@ from veilgrid.grid.site_rules import (
 )
 from veilgrid.grid.windows import MINUTES_PER_DAY, Window, windows_in
 from veilgrid.scenario.partial import PartialScenario
-from veilgrid.scenario.resample import TIME_COLUMNS
 from veilgrid.scenario.timestamps import parse_time
 from veilgrid.tables.reader import (
     Diagnostics,
@@ -67,6 +66,8 @@ def resolve_daily_window(
         if windows_in(horizon, start, end, is_daily=True) != (Window(start, end),):
             values["window_daily"] = True
     elif horizon.minutes >= 2 * MINUTES_PER_DAY - 60 and end <= horizon.days_later(start, 1):
+        if draft.is_recording:
+            return
         draft.diagnostics.add_warning(
             table.cell_location(row.line, "window_start"),
             "the window holds only once, although the horizon has several days",
@@ -111,19 +112,17 @@ def read_cops(draft: PartialScenario) -> dict[str, Floats]:
     """Read the coefficients of performance by interval, (interval,) by heat pump."""
     rows = {row.cells["device"]: row for row, _ in draft.devices}
     pumps = [name for name, row in rows.items() if row.cells["kind"] == HeatPump.kind]
-    table = draft.read_time_series(COP_FILE, pumps)
+    table = draft.read_time_series(COP_FILE, pumps, check=_cop_problem)
     if table is None:
         return {}
-    for column in table.header:
-        location = table.cell_location(table.header_line, column)
-        if column in pumps and rows[column].cells.get("cop"):
-            draft.diagnostics.add_warning(location, "replaces the constant cop of devices.csv")
-        elif column not in (*pumps, *TIME_COLUMNS):
-            advice = suggest_name(column, pumps) or "name each column after a heat_pump"
-            draft.diagnostics.add_error(location, f"devices.csv has no heat_pump {column}", advice)
-    present = [name for name in pumps if name in table.header]
-    values = draft.series_values(table, present, _cop_problem)
-    return {} if values is None else dict(zip(present, values, strict=True))
+    for name, series in table.series.items():
+        if rows[name].cells.get("cop"):
+            problem = "replaces the constant cop of devices.csv"
+            draft.diagnostics.add_warning(series.location(), problem)
+    for column, location in table.unknown.items():
+        advice = suggest_name(column, pumps) or "name each column after a heat_pump"
+        draft.diagnostics.add_error(location, f"devices.csv has no heat_pump {column}", advice)
+    return table.values()
 
 
 def _cop_problem(cop: float) -> str:
@@ -150,7 +149,7 @@ def check_site_rules(table: Table, devices: Sequence[Device], draft: PartialScen
             location = table.cell_location(line_by_device[inverter.name], "kind")
             _report_inverter(location, inverter.name, members, site_devices, draft.diagnostics)
     for device in devices if draft.horizon and not draft.diagnostics.errors else ():
-        if getattr(device, "window_daily", False) and draft.horizon:
+        if getattr(device, "window_daily", False) and draft.horizon and not draft.is_recording:
             location = table.cell_location(line_by_device[device.name], "window_end")
             _report_cut_window(location, device, draft.horizon, draft.diagnostics)
 

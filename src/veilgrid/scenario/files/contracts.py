@@ -5,6 +5,7 @@ prices (``buy`` and ``sell``), fees, demand charge (``peak_price``) and connecti
 holds what has been read of the scenario so far, and collects the errors.
 """
 
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
@@ -17,7 +18,7 @@ from veilgrid.grid.site import PHASES
 from veilgrid.scenario.files._device_rules import PHASE_ADVICE, format_series, read_phase
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.plausibility import MAJOR_CURRENCIES, POWER_PER_KV
-from veilgrid.scenario.resample import TIME_COLUMNS
+from veilgrid.scenario.sources.alignment import Series
 from veilgrid.tables.aliases import normalise_spellings
 from veilgrid.tables.reader import (
     Table,
@@ -152,47 +153,37 @@ def _read_prices(
     draft: PartialScenario, price: str, fields_by_bus: dict[str, dict[str, Any]]
 ) -> None:
     """Read a price time series that has one column per site."""
-    file, diagnostics = f"{price}.csv", draft.diagnostics
-    names = [str(bus.name) for bus in draft.buses or ()]
-    table = draft.read_time_series(file, names, f"{draft.settings.get('currency', '')}/MWh")
-    if table is None:
-        return
-    columns = [column for column in table.header if column not in TIME_COLUMNS]
-    locations = {column: table.cell_location(table.header_line, column) for column in columns}
-    present = [column for column in columns if _check_bus_known(draft, locations[column], column)]
-    values = draft.series_values(table, present)
-    for column, series in zip(present, [] if values is None else values, strict=False):
-        contract_fields = fields_by_bus.setdefault(column, {})
+    unit = f"{draft.settings.get('currency', 'EUR')}/MWh"
+    for bus, series in _read_by_bus(draft, f"{price}.csv", unit).items():
+        contract_fields = fields_by_bus.setdefault(bus, {})
         if price in contract_fields:
-            advice = "leave one of the two empty"
-            diagnostics.add_error(
-                locations[column], f"{price} of bus {column} is in {FILE} too", advice
-            )
-        contract_fields[price] = series
+            problem = f"{price} of bus {bus} is in {FILE} too"
+            draft.diagnostics.add_error(series.location(), problem, "leave one of the two empty")
+        contract_fields[price] = series.values
 
 
 def _read_limits(
     draft: PartialScenario, file: str, field: str, fields_by_bus: dict[str, dict[str, Any]]
 ) -> None:
     """Read connection limits by interval, one column for each site that has some."""
-    table = draft.read_time_series(file, [str(bus.name) for bus in draft.buses or ()], "MW")
-    if table is None:
-        return
-    columns = [column for column in table.header if column not in TIME_COLUMNS]
-    present = [
-        name
-        for name in columns
-        if _check_bus_known(draft, table.cell_location(table.header_line, name), name)
-    ]
-    values = draft.series_values(table, present, lambda limit: "must be >= 0" * (limit < 0.0))
-    for bus, series in zip(present, [] if values is None else values, strict=False):
+    limits = _read_by_bus(draft, file, "MW", lambda limit: "must be >= 0" * bool(limit < 0.0))
+    for bus, series in limits.items():
         contract_fields = fields_by_bus.setdefault(bus, {})
         if field in contract_fields:
             problem = f"the export limits of bus {bus} are in two files"
-            draft.diagnostics.add_error(
-                table.cell_location(table.header_line, bus), problem, "keep one of them"
-            )
-        contract_fields[field] = series
+            draft.diagnostics.add_error(series.location(), problem, "keep one of them")
+        contract_fields[field] = series.values
+
+
+def _read_by_bus(
+    draft: PartialScenario, file: str, unit: str, check: Callable[[float], str] | None = None
+) -> dict[str, Series]:
+    """Read a time series that has columns for some buses; empty if it is absent or invalid."""
+    names = [str(bus.name) for bus in draft.buses or ()]
+    table = draft.read_time_series(file, names, unit, check=check) if names else None
+    for column, location in table.unknown.items() if table else ():
+        _check_bus_known(draft, location, column)
+    return table.series if table and table.is_valid else {}
 
 
 def _read_envelope(draft: PartialScenario, fields_by_bus: dict[str, dict[str, Any]]) -> None:

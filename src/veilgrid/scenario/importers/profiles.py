@@ -2,23 +2,27 @@
 
 from collections import Counter
 from collections.abc import Mapping
-from datetime import date
+from dataclasses import replace
+from datetime import UTC
 from typing import Any, Final
 
 import numpy as np
 
-from veilgrid.errors import ScenarioError
+from veilgrid.errors import InputError, ScenarioError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import InputFile, match_files
 from veilgrid.scenario.importers._circuit import active_elements, number_in
 from veilgrid.scenario.importers._devices import Profiles
 from veilgrid.scenario.partial import PartialScenario
-from veilgrid.scenario.resample import NUMBERED_ROW_MINUTES, TIME_COLUMNS
+from veilgrid.scenario.series.axis import RowTimes, TimeContext, TimeForm
+from veilgrid.scenario.series.time_columns import NUMBERED_ROW_MINUTES
+from veilgrid.scenario.series.times import moment_of
+from veilgrid.scenario.sources.options import SourceOptions
+from veilgrid.scenario.sources.table import SourceTable
 from veilgrid.scenario.time_axis import read_horizon
-from veilgrid.scenario.timestamps import parse_time
 from veilgrid.tables.diagnostics import Diagnostics, suggest_name
-from veilgrid.tables.reader import Table, parse_number
+from veilgrid.tables.reader import TableSchema
 
 FILES: Final = {
     "load_p_mw.csv": ("load", "p_mw", "MW"),
@@ -102,48 +106,31 @@ def _horizon(
 ) -> Horizon | None:
     """Return the horizon of the first day in the first table."""
     file = next(iter(tables))
-    table = PartialScenario(tables, Diagnostics()).read_time_series(
-        file, list(_columns(net, file)), "MW"
+    schema = TableSchema(
+        required=(), entity_columns=list(_columns(net, file)), entity_unit="MW", hours=1.0
     )
-    column = next((name for name in TIME_COLUMNS if table and name in table.header), "")
-    if table is None or not column or len(table.rows) < 2:
-        diagnostics.add_error(
-            tables[file].name, "is not a time series", "add a column interval or time"
-        )
+    try:
+        table = SourceTable.open(tables[file], SourceOptions(table=file), schema, Diagnostics())
+        count = len(table.grid.rows)
+        if count < 2 or not table.time_cells:
+            table.reject(table.grid.file, "is not a time series", "add a column interval or time")
+        day = Horizon(start="2016-01-01T00:00:00+01:00", interval_minutes=60, interval_count=24)
+        context = TimeContext(diagnostics=Diagnostics(), horizon=day)
+        times = RowTimes(table.grid, table.time_columns, table.source, context)
+    except InputError as error:
+        diagnostics.errors += error.findings
         return None
-    if not parse_number(table.rows[1].cells[column])[1]:
-        minutes = MINUTES_PER_DAY / len(table.rows)
-        if minutes not in NUMBERED_ROW_MINUTES:
-            problem = f"counts {len(table.rows)} intervals, which do not fill a day"
-            diagnostics.add_error(
-                tables[file].name, problem, "24 hours, 96 quarter hours, or times"
-            )
-            return None
-        return Horizon(
-            start="2016-01-01T00:00:00+01:00",
-            interval_minutes=int(minutes),
-            interval_count=len(table.rows),
-        )
-    return _horizon_from_timestamps(table, column, time_zone, diagnostics)
-
-
-def _horizon_from_timestamps(
-    table: Table, column: str, time_zone: str, diagnostics: Diagnostics
-) -> Horizon | None:
-    texts = [row.cells[column] for row in table.rows[:2]]
-    if column == "date" and "time" in table.header:
-        texts = [f"{row.cells['date']} {row.cells['time']}" for row in table.rows[:2]]
-    first, second = (parse_time(text, date.max)[0] for text in texts)
-    if first is None or second is None:
-        diagnostics.add_error(
-            table.cell_location(table.rows[0].line, column),
-            "is not a time",
-            "e.g. 2026-06-15 00:00",
-        )
+    if times.form is not TimeForm.NUMBERED:
+        first, second = times.clock[times.is_dated][:2]
+        start = moment_of(first, UTC).replace(tzinfo=times.zone)
+        minutes = max(round(second - first), 1)
+        settings = {"start": start.isoformat(), "interval_minutes": minutes, "time_zone": time_zone}
+        return read_horizon(settings, diagnostics)
+    if MINUTES_PER_DAY / count not in NUMBERED_ROW_MINUTES:
+        problem = f"counts {count} intervals, which do not fill a day"
+        diagnostics.add_error(tables[file].name, problem, "24 hours, 96 quarter hours, or times")
         return None
-    minutes = round((second - first).total_seconds() / 60.0)
-    settings = {"start": texts[0], "interval_minutes": max(minutes, 1), "time_zone": time_zone}
-    return read_horizon(settings, diagnostics)
+    return replace(day, interval_minutes=MINUTES_PER_DAY // count, interval_count=count)
 
 
 def _read_table(
@@ -157,18 +144,12 @@ def _read_table(
     table = draft.read_time_series(file, list(columns), unit)
     if table is None:
         return
-    for column in table.header:
-        if column not in columns and column not in TIME_COLUMNS:
-            location = f"{table.file} row {table.header_line}, column {column}"
-            draft.diagnostics.add_error(
-                location, "is not an element of the net", suggest_name(column, columns)
-            )
-    present = [name for name in columns if name in table.header]
-    values = draft.series_values(table, present)
-    if values is not None:
-        for name, series in zip(present, values, strict=True):
-            kind, column, index = columns[name]
-            profiles.setdefault((kind, column), {})[index] = series
+    for column, location in table.unknown.items():
+        advice = suggest_name(column, columns)
+        draft.diagnostics.add_error(location, "is not an element of the net", advice)
+    for name, series in table.values().items():
+        kind, column, index = columns[name]
+        profiles.setdefault((kind, column), {})[index] = series
 
 
 def _keep_power_factor(net: Any, profiles: dict[tuple[str, str], dict[int, Floats]]) -> None:

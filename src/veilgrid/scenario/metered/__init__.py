@@ -1,1 +1,1 @@
-"""Scenarios from meter readings: exports as measured tables, and a community from its meters."""
+"""Scenarios from meter readings: faults and feed-in, and a community from its meters."""

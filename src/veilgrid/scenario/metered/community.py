@@ -15,11 +15,11 @@ from veilgrid.errors import Finding, InputError
 from veilgrid.grid.gaps import estimate_gaps
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.metered.exports import series_csv, warn_of_netting
 from veilgrid.scenario.metered.series import feed_in_device
 from veilgrid.scenario.meters.assembly import SUBSTATION
 from veilgrid.scenario.meters.model import Meter, MeterData, Quality
 from veilgrid.scenario.settings import toml_line
+from veilgrid.scenario.sources.exports import warn_of_netting
 from veilgrid.tables.diagnostics import Diagnostics, format_names, suggest_name
 from veilgrid.tables.reader import csv_text, parse_quantity
 from veilgrid.tables.units import conversion_factor, unit_of
@@ -119,12 +119,18 @@ def community_of(data: MeterData, batteries: Sequence[str], diagnostics: Diagnos
     files = {
         "buses.csv": csv_text(("bus", "kind"), [(name, "customer") for name in loads]),
         "devices.csv": csv_text(_DEVICE_COLUMNS, devices),
-        "load_p_kwh.csv": series_csv(horizon, loads),
+        "load_p_kwh.csv": _series_csv(horizon, loads),
     }
     if plants:
         series = {feed_in_device(member): kwh for member, kwh in plants.items()}
-        files["available_kwh.csv"] = series_csv(horizon, series)
+        files["available_kwh.csv"] = _series_csv(horizon, series)
     return Community(horizon=horizon, members=tuple(loads), batteries_kwh=sizes, files=files)
+
+
+def _series_csv(horizon: Horizon, series: Mapping[str, Floats]) -> str:
+    times = [time.isoformat(timespec="minutes") for time in horizon.local_times()]
+    columns = [(values.round(9) + 0.0).tolist() for values in series.values()]
+    return csv_text(["time", *series], zip(times, *columns, strict=True))
 
 
 def _common_days(

@@ -11,13 +11,14 @@ from numpy.typing import NDArray
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.meters import faults
-from veilgrid.scenario.meters.channels import UNIT_ADVICE, Channel
+from veilgrid.scenario.meters.channels import POWER_MIN_KW, UNIT_ADVICE, Channel
+from veilgrid.scenario.meters.combining import Series, combine
 from veilgrid.scenario.meters.generation import STANDBY_KWH, GenerationRules, advise_import
-from veilgrid.scenario.meters.labels import name_of_file
-from veilgrid.scenario.meters.model import Meter, MeterOptions, Quality, Unclear, UnclearFlow
-from veilgrid.scenario.meters.resampling import Series, combine
+from veilgrid.scenario.meters.model import Meter, MeterOptions, Quality, UnclearFlow
 from veilgrid.scenario.meters.settings import FileSettings, advise
-from veilgrid.scenario.meters.times import DAY, wall_times
+from veilgrid.scenario.series.labels import name_of_file
+from veilgrid.scenario.series.settings import Unclear
+from veilgrid.scenario.series.times import DAY, wall_times
 from veilgrid.tables.diagnostics import Diagnostics, format_more_rows
 from veilgrid.tables.encoding import fold_name
 
@@ -27,7 +28,7 @@ _MAIN_METER: Final = re.compile(
     r"transformer|building)(meter|zähler|zaehler|connection|total)?"
 )
 _VARYING: Final = re.compile(r"\([\d.,]+ kWh\)|\d+[-./]\d\d[-./]\d{2,4}( \d\d:[\d:]+)?")
-_HOUSEHOLD_KW: Final = (0.005, 50.0)
+_HOUSEHOLD_KW: Final = (POWER_MIN_KW, 50.0)
 """A meter whose average power lies outside this range gets a warning."""
 
 
@@ -385,6 +386,10 @@ class Assembler:
             and channel.label.name in ("", channel.label.identifier)
             and np.nansum(series.kwh)
         ):
+            if faults.lacks_daily_rhythm(measured, self._hours, self.horizon.hours):
+                problem = "states no direction, and has no daily rhythm, like wind or water power"
+                self._reject_direction(series, problem)
+                return
             problem = "states no direction and is read as consumption"
             self.diagnostics.add_warning(
                 series.location(),

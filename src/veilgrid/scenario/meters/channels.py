@@ -3,7 +3,6 @@
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from operator import itemgetter
 from typing import Final
 
 import numpy as np
@@ -12,22 +11,27 @@ from numpy.typing import NDArray
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import InputFile
-from veilgrid.scenario.downloads.uneven import durations
-from veilgrid.scenario.meters import registers
-from veilgrid.scenario.meters.axis import Context, RowTimes
 from veilgrid.scenario.meters.columns import Columns
-from veilgrid.scenario.meters.labels import Label, meter_unit, unit_of_cell
+from veilgrid.scenario.meters.context import EMPTY_ROW_ADVICE, Context
 from veilgrid.scenario.meters.meaning.rows import RowGroup
-from veilgrid.scenario.meters.model import Quality, Unclear
 from veilgrid.scenario.meters.settings import FileSettings, advise
-from veilgrid.scenario.meters.shapes import Grid
-from veilgrid.scenario.meters.times import DAY, Axis, Fault, is_midnight, wall_times
+from veilgrid.scenario.series import registers
+from veilgrid.scenario.series.axis import ragged_row
+from veilgrid.scenario.series.labels import Label, meter_unit, unit_of_cell, unit_within
+from veilgrid.scenario.series.settings import Unclear
+from veilgrid.scenario.series.shapes import Grid
+from veilgrid.scenario.series.times import DAY, Axis, Fault, usual_step
 from veilgrid.tables.diagnostics import format_more_rows, format_names, quote_text
 from veilgrid.tables.numbers import NO_READING, Numbers, parse_columns
 from veilgrid.tables.reader import parse_quantity
 from veilgrid.tables.units import unit_of, unit_symbol
 
 UNIT_ADVICE: Final = "end the file's name with its unit, as in readings_kwh.csv"
+POWER_MIN_KW: Final = 0.005
+"""Hardly any meter has a lower average power."""
+_POWER_MAX_KW: Final = 1000.0
+_UNIT_DAYS_MIN: Final = 3
+_BUSY_SHARE_MIN: Final = 0.9
 _STRIDES_MIN: Final = 3
 """This many equal distances in a row between a column's values show a longer interval."""
 
@@ -76,11 +80,6 @@ class Channel:
     is_table: bool = False
     is_empty_zero: bool = False
 
-    @property
-    def quality(self) -> NDArray[np.uint8]:
-        """The quality of each row."""
-        return np.where(np.isnan(self.kwh), Quality.MISSING, self.is_estimated).astype(np.uint8)
-
 
 @dataclass(frozen=True, slots=True)
 class _Candidate:
@@ -120,23 +119,17 @@ class TableReader:
     def __init__(
         self, grid: Grid, file_unit: str, settings: FileSettings, context: Context
     ) -> None:
-        if not grid.rows:
-            raise InputError([Finding(grid.file, "has no rows of readings")])
         self._grid, self._settings, self._context = grid, settings, context
         self._file_unit, self._diagnostics = file_unit, context.diagnostics
-        width, rows = len(grid.header), [cells for _, cells in grid.rows]
-        ragged = np.flatnonzero(np.fromiter(map(len, rows), int, len(rows)) != width).tolist()
-        for row in ragged:
-            rows[row] = [*rows[row], *[""] * width][:width]
-        self._cells = [list(map(itemgetter(position), rows)) for position in range(width)]
-        self._lines = np.fromiter(map(itemgetter(0), grid.rows), np.int32, len(rows))
-        self._times = RowTimes(grid, self._cells, settings, context)
-        self._columns = Columns(grid, self._cells, self._times, settings, context)
+        self._cells, self._lines = grid.columns, grid.lines
+        self._columns = Columns(grid, settings, context)
+        self._times = self._columns.times
+        self._numbers: list[Numbers] = []
         needed = 1 + max(self._columns.labels) if self._columns.is_table else 0
         self._ragged = [
             row
-            for row in ragged
-            if any(grid.rows[row][1][width:]) or len(grid.rows[row][1]) < needed
+            for row in grid.ragged
+            if any(grid.rows[row][1][len(grid.header) :]) or len(grid.rows[row][1]) < needed
         ]
 
     def channels(self) -> list[Channel]:
@@ -156,6 +149,7 @@ class TableReader:
         for column in parsed:
             sizes = np.fmax(sizes, np.abs(column.values))
         is_strict = columns.is_table and len(groups) == 1
+        self._numbers = parsed
         self._marks = {position: columns.marked(position) for position in numbers}
         scaled = {position: self._scaled(position, column) for position, column in numbers.items()}
         candidates = []
@@ -170,7 +164,7 @@ class TableReader:
             chosen = [replace(own, register=kind) for own in chosen]
         self._check_registers(chosen)
         includes_own_row = self._settings.times == "start" or any(
-            registers.includes_own_row(own.values, wall_times(own.axis.instants, own.axis.zone))
+            registers.includes_own_row(own.values, own.axis)
             for own in chosen
             if own.register and own.register.kind == "daily"
         )
@@ -186,12 +180,7 @@ class TableReader:
         grid, faults = self._grid, self._context.faults
         shift = axis.step * (axis.edge == "end")
         for index in np.flatnonzero(np.isin(axis.rows, self._ragged))[:1000]:
-            line, cells = grid.rows[axis.rows[index]]
-            problem = f"has {len(cells)} cells, the header has {len(grid.header)}"
-            advice = "give every column one cell, and put a cell with a separator in quotes"
-            faults.append(
-                Fault(axis.instants[index] - shift, f"{grid.file} row {line}", problem, advice)
-            )
+            faults.append(ragged_row(grid, axis.rows[index], axis.instants[index] - shift))
         for position, column in numbers.items():
             for index in (
                 np.flatnonzero(np.isnan(column.values[axis.rows])) if column.problems else ()
@@ -243,8 +232,13 @@ class TableReader:
                 where = grid.location(position)
                 raise InputError([Unclear(where, problem, advice, grid.file, {"unit": unit})])
             return size_unit
+        if not (unit or self._columns.is_table or re.search(r"\d\W*[kM]?W", grid.header[position])):
+            unit = unit_within(grid.header[position])
         if not unit and options.default_unit:
             problem = f"states no unit and is read in {options.default_unit}"
+            self._diagnostics.add_warning(grid.file, problem, UNIT_ADVICE)
+        elif not unit and self._is_plainly_kwh():
+            problem = "states no unit and is read in kWh, because no other unit fits its values"
             self._diagnostics.add_warning(grid.file, problem, UNIT_ADVICE)
         elif not unit and values.any():
             advice = f"{UNIT_ADVICE}, or pass --unit"
@@ -253,6 +247,31 @@ class TableReader:
             problem = "does not state its unit"
             raise InputError([Unclear(grid.file, problem, advice, grid.file, proposal)])
         return unit or options.default_unit or "kWh"
+
+    def _is_plainly_kwh(self) -> bool:
+        """Return whether the values of an export can only be a consumer's kilowatt-hours.
+
+        Hourly rows and registers leave only the scale open. In Wh the meter would draw less than
+        any does, and in MWh more than the limit. Unlike gas, electricity flows at all hours.
+        """
+        times = self._times
+        rows = np.flatnonzero(times.is_dated)
+        rows = rows[np.argsort(times.clock[rows], kind="stable")]
+        step = usual_step(times.clock[rows])
+        if self._columns.is_table or len(rows) * step < _UNIT_DAYS_MIN * DAY:
+            return False
+        power_kw = np.zeros(len(rows))
+        for column in self._numbers:
+            values = column.values[rows]
+            if _never_falls(values):
+                values = np.diff(values, prepend=np.nan)
+            elif step != 60:
+                return False
+            power_kw += np.nan_to_num(np.abs(values)) * 60 / step
+        limit_kw = self._context.options.power_max_kw
+        is_too_large = 1000 * power_kw.max() > (limit_kw if limit_kw < np.inf else _POWER_MAX_KW)
+        is_too_small = power_kw.mean() / 1000 < POWER_MIN_KW and (power_kw % 1).any()
+        return bool(is_too_large and is_too_small and np.mean(power_kw > 0) > _BUSY_SHARE_MIN)
 
     def _candidate(
         self, position: int, group: RowGroup, axis: Axis, values: Floats, units: Sequence[str] | str
@@ -285,14 +304,9 @@ class TableReader:
         if self._settings.cumulative is False or not units.endswith("h"):
             label = replace(label, is_register=False)
         elif len(known):
-            register = _find_register(own[known], axis, known)
             # The load of a planned day may be a made-up ramp.
-            if (
-                register
-                and self._context.options.only_load
-                and not registers.is_unmistakable(own[known])
-            ):
-                register = None
+            must_be_sure = self._context.options.only_load
+            register = registers.find_register(own, axis, must_be_sure=must_be_sure)
             label = replace(label, is_register=label.is_register or bool(self._settings.cumulative))
         return _Candidate(position, label, axis, own, register, group.cell)
 
@@ -364,7 +378,7 @@ class TableReader:
         )
 
     def _check_registers(self, chosen: list[_Candidate]) -> None:
-        """Reject what only looks like a register: a net one, or one among interval values."""
+        """Reject what only looks like a register: a doubtful one, or one among interval values."""
         has_intervals = any(
             not own.is_register and not own.is_power and not _never_falls(own.values)
             for own in chosen
@@ -373,7 +387,7 @@ class TableReader:
         for own in chosen:
             if own.register is None or own.label.is_register:
                 continue
-            if own.register.kind == "net" or (has_intervals and self._columns.is_table):
+            if own.register.is_doubtful or (has_intervals and self._columns.is_table):
                 file, header = self._grid.file, self._grid.header[own.position]
                 row = own.axis.rows[np.flatnonzero(~np.isnan(own.values))[own.register.index]]
                 advice = (
@@ -382,7 +396,7 @@ class TableReader:
                     f"cumulative = false there, or give them as power in a column {header} [kW]"
                 )
                 where = self._grid.location(own.position, int(self._lines[row]))
-                proposal = {"cumulative": not has_intervals}
+                proposal = {"cumulative": not has_intervals and own.register.kind != "sawtooth"}
                 self._context.faults.append(
                     Fault(np.nan, where, own.register.reason, advice, file=file, proposal=proposal)
                 )
@@ -412,11 +426,10 @@ class TableReader:
     def _from_intervals(self, own: _Candidate, *, is_strict: bool) -> Channel:
         axis, values, rows = own.axis, own.values, own.axis.rows
         is_end, instants = axis.edge == "end", axis.instants
-        lengths = np.full(len(instants), axis.step)
-        if len(instants) > 1 and (np.diff(instants) != axis.step).any():
+        lengths = axis.lengths()
+        if not axis.is_even:
             if is_strict and not self._context.options.allows_gaps:
                 self._require_even_rows(own)
-            lengths = durations(-instants[::-1])[::-1] if is_end else durations(instants)
             lengths = np.where(lengths >= DAY - 60, axis.step, lengths)
         is_exclusive = bool(own.label.part)  # A tariff register is empty outside its hours.
         if np.isnan(values).any() and not is_exclusive:
@@ -432,87 +445,24 @@ class TableReader:
             return
         shift = axis.step * (axis.edge == "end")
         for index in np.flatnonzero(steps != axis.step)[:1000]:
-            self._context.faults.append(self._times.uneven_rows(axis, int(index), shift))
+            fault = self._times.uneven_rows(axis, int(index), shift)
+            if fault.proposal and self._context.options.estimates_gaps:
+                fault = replace(fault, advice=fault.advice + EMPTY_ROW_ADVICE)
+            self._context.faults.append(fault)
 
     def _from_register(self, own: _Candidate, *, includes_own_row: bool) -> Channel:
         """Take the differences of a register's readings."""
-        axis, known = own.axis, np.flatnonzero(~np.isnan(own.values))
+        register = registers.Register(self._grid, own.position, own.axis, self._diagnostics)
         kind = own.register.kind if own.register else "rising"
-        values = own.values[known] if kind == "net" else np.abs(own.values[known])
-        if kind == "rising" and len(known) > 2:
-            is_false = registers.find_false_readings(values)
-            self._warn(
-                own, known[is_false], "is out of line with the readings around it and is not used"
-            )
-            known, values = known[~is_false], values[~is_false]
-            is_stalled = registers.find_stalled_readings(values, axis.instants[known])
-            problem = "stands still until the register catches up, so that energy is spread"
-            self._warn(own, known[is_stalled], problem)
-            known, values = known[~is_stalled], values[~is_stalled]
-        instants = axis.instants[known]
-        if len(known) < 2:
+        spans = register.differences(own.values, kind, includes_own_row=includes_own_row)
+        if spans is None:
             own = replace(own, values=np.full(len(own.values), np.nan))
             return self._from_intervals(own, is_strict=False)
-        if (
-            kind == "daily"
-            and axis.edge == "end"
-            and is_midnight(instants[0] - axis.step, axis.zone)
-        ):
-            instants = np.append(instants[0] - axis.step, instants)  # The day begins with 0.
-            known, values = np.append(known[0], known), np.append(0.0, values)
-        kwh = np.diff(values).round(9)
-        if kind == "daily":
-            walls = wall_times(instants, axis.zone)
-            if includes_own_row:
-                instants, kwh = np.append(instants[0], instants + axis.step), np.append(np.nan, kwh)
-                is_first = (
-                    np.diff(walls // DAY, prepend=walls[0] // DAY - (walls[0] % DAY == 0)) > 0
-                )
-                kwh[is_first], known = values[is_first], np.append(known[0], known)
-            else:  # After a restart, the reading is the energy since midnight.
-                is_first = (kwh < 0) & (walls[:-1] % DAY == 0)
-                kwh[is_first] = values[1:][is_first]
-        is_restart = (kwh < 0) & (kind != "net")
-        if kind != "net":
-            # A register that has just restarted from zero shows at least what has passed since.
-            after = own.values[known[1:]]
-            is_from_zero = is_restart & (after > 0) & (after <= np.nanmax(kwh, initial=0.0))
-            problem = "is lower than the reading before it; the register is taken to restart from 0"
-            self._warn(own, known[1:][is_from_zero], problem)
-            problem = "is lower than the reading before it, so the energy in between is missing"
-            advice = "was the meter replaced?"
-            self._warn(own, known[1:][is_restart & ~is_from_zero], problem, advice)
-            kwh[is_restart] = np.where(is_from_zero, after, np.nan)[is_restart]
-            kwh *= -1.0 if np.nanmax(own.values) <= 0 else 1.0
         if own.register and not own.label.is_register:
-            problem = "is read as a meter register, and its differences are used"
-            advice = f"otherwise {advise(self._grid.file, 'cumulative = false')}"
-            self._diagnostics.add_warning(self._grid.location(own.position), problem, advice)
+            register.warn_of_guess(self._settings)
         own = replace(own, label=replace(own.label, is_register=True))
-        channel = self._channel(own, axis.rows[known[1:]], (instants[:-1], instants[1:]), kwh)
-        return replace(channel, is_estimated=channel.is_estimated | is_restart)
-
-    def _warn(
-        self, own: _Candidate, indices: NDArray[np.int64], problem: str, advice: str = ""
-    ) -> None:
-        if len(indices):
-            where = self._grid.location(own.position, int(self._lines[own.axis.rows[indices[0]]]))
-            self._diagnostics.add_warning(
-                where, problem + format_more_rows(len(indices) - 1), advice
-            )
-
-
-def _find_register(
-    values: Floats, axis: Axis, known: NDArray[np.int64]
-) -> registers.RegisterKind | None:
-    changes = np.diff(values)
-    if (
-        len(values) > 100
-        and np.abs(values).max() < 10
-        and (changes < 0).sum() > 0.3 * np.count_nonzero(changes)
-    ):
-        return None  # This spares most series the conversion of their times.
-    return registers.find_register(values, wall_times(axis.instants[known], axis.zone))
+        channel = self._channel(own, spans.rows, (spans.begins, spans.ends), spans.kwh)
+        return replace(channel, is_estimated=channel.is_estimated | spans.is_restart)
 
 
 def _never_falls(values: Floats) -> bool:

@@ -12,18 +12,18 @@ from numpy.typing import NDArray
 
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.downloads import headers
-from veilgrid.scenario.downloads.time_columns import split_words
-from veilgrid.scenario.meters import labels
-from veilgrid.scenario.meters.axis import Context, RowTimes
-from veilgrid.scenario.meters.labels import METERING_POINT, Label
+from veilgrid.scenario.meters.context import Context
 from veilgrid.scenario.meters.meaning.interpreter import Interpreter, sample_rows
 from veilgrid.scenario.meters.meaning.kind import Surroundings, is_table_of_members
 from veilgrid.scenario.meters.meaning.rows import RowGroup, RowGroups, holds_codes
 from veilgrid.scenario.meters.meaning.values import Profile
 from veilgrid.scenario.meters.settings import FileSettings, advise
-from veilgrid.scenario.meters.shapes import Grid
-from veilgrid.scenario.meters.times import DAY, usual_step
+from veilgrid.scenario.series import labels
+from veilgrid.scenario.series.axis import RowTimes, find_time_columns
+from veilgrid.scenario.series.labels import METERING_POINT, Label
+from veilgrid.scenario.series.shapes import Grid
+from veilgrid.scenario.series.time_columns import is_time, split_words
+from veilgrid.scenario.series.times import DAY, usual_step
 from veilgrid.tables.diagnostics import Diagnostics, format_names, suggest_name
 from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.numbers import NO_READING, parse_columns
@@ -45,6 +45,8 @@ class Columns:
 
     Attributes
     ----------
+    times
+        The times of the rows.
     labels
         The meaning of each column of readings, by position.
     is_table
@@ -55,16 +57,10 @@ class Columns:
         In an export, the words that all its headers have besides known ones. They may be a name.
     """
 
-    def __init__(
-        self,
-        grid: Grid,
-        cells: Sequence[Sequence[str]],
-        times: RowTimes,
-        settings: FileSettings,
-        context: Context,
-    ) -> None:
-        self._grid, self._cells, self._times, self._context = grid, cells, times, context
+    def __init__(self, grid: Grid, settings: FileSettings, context: Context) -> None:
+        self._grid, self._cells, self._context = grid, grid.columns, context
         self._settings = settings
+        self.times = times = _read_times(grid, settings, context)
         self._known = context.known_names
         self._rows = np.flatnonzero(times.is_dated)
         self._repeats = times.repeats(self._rows)
@@ -86,6 +82,7 @@ class Columns:
         self._around = self._surroundings()
         if not grid.labels:
             self._interpret()
+        self._check_title()
         self._apply_options()
         if self._unread:
             names = format_names(grid.header[position] for position in sorted(self._unread))
@@ -162,7 +159,7 @@ class Columns:
             return True
         if not 0 < len(filled) <= 60 or not all(map(str.isdecimal, filled)):
             return False
-        minutes = self._times.clock[self._rows].astype("datetime64[m]")
+        minutes = self.times.clock[self._rows].astype("datetime64[m]")
         years, months, days = (minutes.astype(f"datetime64[{unit}]") for unit in "YMD")
         parts = [years.astype(int) + 1970]
         if len(filled) > 1 and len(self._rows) > 48:
@@ -172,7 +169,7 @@ class Columns:
 
     def _is_key(self, words: str, filled: Sequence[str]) -> bool:
         """Return whether a column of digits holds the numbers of meters or customers."""
-        if headers.UNIT_COLUMN.fullmatch(words):
+        if labels.UNIT_COLUMN.fullmatch(words):
             return True
         return (
             bool(filled and labels.IDENTIFIER.search(words))
@@ -190,7 +187,7 @@ class Columns:
         unit = self.labels[position].unit if position in self.labels else ""
         factor = {"W": 1e-3, "M": 1e3}.get(unit[:1], 1.0)
         if unit.endswith("W"):
-            factor *= usual_step(self._times.clock[self._rows]) / 60
+            factor *= usual_step(self.times.clock[self._rows]) / 60
         return numbers.values * factor
 
     def _attach_plants(self) -> None:
@@ -219,7 +216,7 @@ class Columns:
             stem=labels.name_of_file(grid.file),
             is_in_folder=self._context.is_folder,
             has_identifier=has_point or self._has_code or bool(grid.layout.signature),
-            has_export_columns=bool(constants) or len(self._times.positions) > 2,
+            has_export_columns=bool(constants) or len(self.times.positions) > 2,
             is_long=self._repeats,
         )
 
@@ -239,7 +236,10 @@ class Columns:
             for position, label in self.labels.items()
         }
         columns = list(positions)
-        self.is_table = is_table_of_members(columns, self._around)
+        is_table = is_table_of_members(columns, self._around)
+        if is_table is None:
+            self._interpreter.ask_for_kind(columns)
+        self.is_table = is_table
         if self.is_table:
             chosen = self._interpreter.members(columns)
         else:
@@ -259,6 +259,17 @@ class Columns:
             if self.is_table or (position not in self._texts and any(self._cells[position]))
         ]
         self.labels = {positions[column]: label for column, label in chosen.items()}
+
+    def _check_title(self) -> None:
+        """In a title, ``export`` also means a download, so the values have to support it."""
+        if self.title.role != "export" or self.title.text:
+            return
+        hours = self._hours[self._rows]
+        columns = (
+            Profile("", own, hours, partial(self._dated, p)) for p, own in self.labels.items()
+        )
+        if not all(column.may_feed_in for column in columns):
+            self.title = _read_titles(self._grid, skipped=r"(?i)export(ed|s)?")
 
     def _dated(self, position: int) -> Floats:
         return self._numbers(position)[self._rows]
@@ -312,7 +323,7 @@ class Columns:
             other
             for other, texts in self._texts.items()
             if any(map(labels.unit_of_cell, texts[:9]))
-            or (texts and headers.UNIT_COLUMN.fullmatch(split_words(self._grid.header[other])))
+            or (texts and labels.UNIT_COLUMN.fullmatch(split_words(self._grid.header[other])))
         ]
         following = [other for other in candidates if other > position]
         return self._cells[(following or candidates)[0]] if candidates else None
@@ -329,7 +340,7 @@ class Columns:
         for other in flags:
             texts, is_substitute = self._texts[other], "ersatzwert" in header[other].casefold()
             estimated = {text for text in texts if is_substitute or _ESTIMATED.search(text)}
-            zero = set(filter(headers.NO_CONSUMPTION.fullmatch, texts))
+            zero = set(filter(labels.NO_CONSUMPTION.fullmatch, texts))
             invalid = set(filter(_INVALID.search, texts)) - estimated
             for mask, chosen in ((is_estimated, estimated), (is_zero, zero), (is_invalid, invalid)):
                 if chosen:
@@ -342,7 +353,7 @@ class Columns:
             grid=self._grid,
             cells=self._cells,
             texts=self._texts,
-            times=self._times,
+            times=self.times,
             around=self._around,
             interpreter=self._interpreter,
             diagnostics=self._context.diagnostics,
@@ -352,6 +363,31 @@ class Columns:
         ).split()
 
 
+def _read_times(grid: Grid, settings: FileSettings, context: Context) -> RowTimes:
+    """Read the times, and reject daily or monthly sums before their columns are interpreted."""
+    if not grid.rows:
+        raise InputError([Finding(grid.file, "has no rows of readings")])
+    if not (grid.has_header or settings.columns):
+        advice = "add a first row such as time,import [kWh], or " + advise(
+            grid.file, 'columns = { "column 2" = "import" }'
+        )
+        raise InputError(
+            [Finding(f"{grid.file} row {grid.header_line}", "is not a header", advice)]
+        )
+    reserved = {
+        position
+        for position, header in enumerate(grid.header)
+        if position in grid.labels
+        or header in settings.ignore
+        or header in settings.columns
+        or (header in context.options.names and not is_time(grid.columns[position][0]))
+    }
+    times = RowTimes(grid, find_time_columns(grid, settings, reserved), settings, context)
+    if errors := context.check_step(grid.file, "row", usual_step(times.clock[times.is_dated])):
+        raise InputError(errors)
+    return times
+
+
 def _counts_rows(cells: Sequence[str]) -> bool:
     """Return whether a column numbers the rows."""
     if len(cells) < 4 or cells[0] not in ("0", "1"):
@@ -359,15 +395,15 @@ def _counts_rows(cells: Sequence[str]) -> bool:
     return all(cell == str(number) for number, cell in enumerate(cells, int(cells[0])))
 
 
-def _read_titles(grid: Grid) -> Label:
-    """Return the metering point, the direction and the unit that stand above the header."""
+def _read_titles(grid: Grid, skipped: str = "") -> Label:
+    """Return the metering point, direction and unit above the header, without some words."""
     rows = [cells for _, cells in grid.titles]
     phrases = [" ".join(cells) for cells in rows if sum(map(bool, cells)) <= 2]
     for keys, values in pairwise(rows):
         if sum(map(bool, keys)) > 2:  # A row of keys has its values below it.
             phrases += [f"{key} {value}" for key, value in zip(keys, values, strict=False)]
     directions = [text for text in phrases if _DIRECTION_TITLE.search(split_words(text))]
-    roles = {labels.role_of(text) for text in directions or phrases} - {""}
+    roles = {labels.role_of(re.sub(skipped, "", text)) for text in directions or phrases} - {""}
     units = {labels.unit_within(text) for text in phrases if not re.search(r"\d\s*kW", text)} - {""}
     point = METERING_POINT.search(" ".join(phrases))
     return Label(

@@ -7,13 +7,14 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.scenario.downloads.time_columns import split_words
 from veilgrid.scenario.meters.channels import Channel
-from veilgrid.scenario.meters.labels import is_plant, parse_label, role_of
-from veilgrid.scenario.meters.layouts import GENERIC
-from veilgrid.scenario.meters.model import Meter, MeterOptions, Unclear, UnclearFlow
+from veilgrid.scenario.meters.model import Meter, MeterOptions, UnclearFlow
 from veilgrid.scenario.meters.naming import role_of_file, twins_of
 from veilgrid.scenario.meters.settings import FileSettings, advise
+from veilgrid.scenario.series.labels import is_plant, parse_label, role_of
+from veilgrid.scenario.series.layouts import GENERIC
+from veilgrid.scenario.series.settings import Unclear
+from veilgrid.scenario.series.time_columns import split_words
 from veilgrid.tables.diagnostics import Diagnostics, format_names
 from veilgrid.tables.encoding import fold_name
 

@@ -16,6 +16,9 @@ _DEAD_HOURS_MIN: Final = 24.0
 _DARK_HOURS_MIN: Final = 96.0
 """A plant that yields nothing for this long counts as dead."""
 _IDLE_SHARE_MAX: Final = 0.05
+_RHYTHM_DAYS_MIN: Final = 7
+_RHYTHM_SHARE_MIN: Final = 0.05
+"""A consumer's hours of the day differ by at least this share of the variance of its days."""
 
 
 def find_glitches(power_kw: Floats) -> NDArray[np.bool_]:
@@ -55,3 +58,17 @@ def looks_solar(kwh: Floats, hour_of_day: NDArray[np.int64]) -> bool:
         return False
     is_one_arc = lit[-1] - lit[0] + 1 == len(lit) and lit[0] >= 3 and lit[-1] <= 21
     return bool(is_one_arc and profile[lit[[0, -1]]].max() < 0.5 * profile[peak])
+
+
+def lacks_daily_rhythm(kwh: Floats, hour_of_day: NDArray[np.int64], hours: float) -> bool:
+    """Return whether a series varies from day to day but hardly by the hour, as wind does."""
+    is_known = ~np.isnan(kwh)
+    days = (np.arange(len(kwh)) * hours // 24).astype(np.int64)[is_known]
+    counts = np.bincount(days)
+    if np.count_nonzero(counts * hours >= 20) < _RHYTHM_DAYS_MIN:
+        return False
+    kwh, hour_of_day = kwh[is_known], hour_of_day[is_known]
+    daily = (np.bincount(days, kwh) / counts.clip(min=1))[days]
+    hourly = np.bincount(hour_of_day, kwh - daily) / np.bincount(hour_of_day).clip(min=1)
+    is_varying = daily.std() > 0.02 * daily.mean()
+    return bool(is_varying and hourly[hour_of_day].var() < _RHYTHM_SHARE_MIN * daily.var())

@@ -8,9 +8,9 @@ from numpy.typing import NDArray
 
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
+from veilgrid.scenario.meters.combining import Series
 from veilgrid.scenario.meters.meaning.values import Profile
 from veilgrid.scenario.meters.model import UnclearFlow
-from veilgrid.scenario.meters.resampling import Series
 from veilgrid.scenario.meters.settings import advise
 from veilgrid.tables.diagnostics import Diagnostics, format_more_rows
 

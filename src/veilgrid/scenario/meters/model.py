@@ -8,9 +8,9 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
-from veilgrid.errors import Finding
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
+from veilgrid.scenario.series.settings import Unclear
 from veilgrid.tables.encoding import fold_name
 
 DIRECTIONS: Final = ("import", "export", "net")
@@ -27,20 +27,6 @@ class Quality(IntEnum):
     """It is as the file gives it, but the sensor seems to have been dead or stuck."""
     MISSING = 3
     """There is no usable reading, and the energy is NaN."""
-
-
-@dataclass(frozen=True)
-class Unclear(Finding):
-    """An error that a setting removes.
-
-    Attributes
-    ----------
-    proposal
-        The most likely keys for ``file`` in ``meters.toml``.
-    """
-
-    file: str = ""
-    proposal: Mapping[str, Any] = field(default_factory=dict, compare=False)
 
 
 class UnclearFlow(Unclear):
@@ -80,8 +66,6 @@ class MeterOptions:
         ``export`` in a file's name a direction; otherwise that word is ambiguous.
     only_load
         True if an export's total consumption, or else its import, is all that the caller needs.
-    settings
-        Keys of ``meters.toml`` for all files, over which that file takes precedence.
     tries_settings
         False if the caller needs no tried setting with an error, which takes further readings.
     """
@@ -101,7 +85,6 @@ class MeterOptions:
     estimates_gaps: bool = True
     other_files: Sequence[str] = ()
     only_load: bool = False
-    settings: Mapping[str, Any] = field(default_factory=dict)
     tries_settings: bool = True
 
 

@@ -8,16 +8,16 @@ from itertools import combinations, takewhile
 
 import numpy as np
 
-from veilgrid.scenario.downloads.time_columns import split_words
-from veilgrid.scenario.meters import labels
-from veilgrid.scenario.meters.axis import Context
 from veilgrid.scenario.meters.channels import Channel
-from veilgrid.scenario.meters.labels import EXTENSIONS, METERING_POINT, name_of_file, role_of
-from veilgrid.scenario.meters.layouts import GENERIC
+from veilgrid.scenario.meters.context import Context
 from veilgrid.scenario.meters.meaning.values import Profile
-from veilgrid.scenario.meters.model import Unclear
 from veilgrid.scenario.meters.settings import advise
-from veilgrid.scenario.meters.times import DAY, moment_of, wall_times
+from veilgrid.scenario.series import labels
+from veilgrid.scenario.series.labels import EXTENSIONS, METERING_POINT, name_of_file, role_of
+from veilgrid.scenario.series.layouts import GENERIC
+from veilgrid.scenario.series.settings import Unclear
+from veilgrid.scenario.series.time_columns import split_words
+from veilgrid.scenario.series.times import DAY, moment_of, wall_times
 from veilgrid.tables.encoding import fold_name
 
 
@@ -68,36 +68,6 @@ def group_by_meter(channels: Sequence[Channel], context: Context) -> dict[str, l
                 label = replace(label, identifier=points[file], role=roles.get(file, label.role))
             meters.setdefault(name or name_of_file(file), []).append(replace(channel, label=label))
     return meters
-
-
-def find_lookalikes(channels: Sequence[Channel], context: Context) -> set[str]:
-    """Return files that seem to name the same meters, but have other values at the same times.
-
-    Their headers cannot be names, so each is one member's export.
-    """
-    first_by_header: dict[frozenset[str], dict[str, Channel]] = {}
-    by_file: dict[str, list[Channel]] = {}
-    for channel in channels:
-        by_file.setdefault(channel.file, []).append(channel)
-    for file, own in by_file.items():
-        is_listed = any(fold_name(c.label.name) in context.known_names for c in own)
-        if (
-            own[0].is_table
-            and own[0].settings.table is None
-            and not is_listed
-            and name_of_file(file)
-        ):
-            first = min(own, key=lambda channel: (not np.nansum(channel.kwh), channel.column))
-            first_by_header.setdefault(frozenset(c.column for c in own), {})[file] = first
-    files: set[str] = set()
-    for group in first_by_header.values():
-        one, *others = group.values()
-        for other in others:
-            _, here, there = np.intersect1d(one.begins, other.begins, return_indices=True)
-            differs = np.abs(one.kwh[here] - other.kwh[there]) > 1e-6
-            if name_of_file(one.file) != name_of_file(other.file) and _overlap(one, other):
-                files |= {*group} if 2 * differs.sum() > np.count_nonzero(one.kwh[here]) else set()
-    return files
 
 
 def _listed_name(file: str, known: Mapping[str, str]) -> str:

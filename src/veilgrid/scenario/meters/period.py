@@ -9,17 +9,14 @@ import numpy as np
 
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
-from veilgrid.scenario.meters.axis import (
-    EMPTY_ROW_ADVICE,
-    ZONE_ADVICE,
-    Context,
-    too_long,
-    zone_of_offsets,
-)
 from veilgrid.scenario.meters.channels import Channel
-from veilgrid.scenario.meters.model import Meter, Quality, Unclear
+from veilgrid.scenario.meters.context import EMPTY_ROW_ADVICE, Context
+from veilgrid.scenario.meters.model import Meter, Quality
 from veilgrid.scenario.meters.settings import advise
-from veilgrid.scenario.meters.times import (
+from veilgrid.scenario.series.axis import ZONE_ADVICE, zone_of_offsets
+from veilgrid.scenario.series.resampling import first_instant
+from veilgrid.scenario.series.settings import Unclear
+from veilgrid.scenario.series.times import (
     DAY,
     format_instant,
     is_midnight,
@@ -78,10 +75,7 @@ def check_steps(channels: Sequence[Channel], context: Context) -> None:
     for channel in channels:
         lengths = (channel.ends - channel.begins)[~np.isnan(channel.kwh)]
         step = float(np.median(lengths)) if len(lengths) else channel.step
-        if step > context.minutes_max:
-            findings.append(
-                too_long(f"{channel.file} column {channel.column}", "reading", step, context)
-            )
+        findings += context.check_step(f"{channel.file} column {channel.column}", "reading", step)
     if findings:
         raise InputError(findings)
 
@@ -175,7 +169,7 @@ def check_coverage(
     channels: Sequence[Channel], horizon: Horizon, source: str, *, estimates_gaps: bool
 ) -> list[Finding]:
     """Report the beginning or the end of the period if no file reaches it."""
-    start, step = horizon.local_time(0).timestamp() / 60, horizon.interval_minutes
+    start, step = first_instant(horizon), horizon.interval_minutes
     first, last = _span(channels)
     begins = start + step * np.arange(horizon.interval_count)
     absent = begins[(begins + step <= first) | (begins >= last)]

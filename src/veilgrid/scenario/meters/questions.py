@@ -2,16 +2,16 @@
 
 import glob
 import json
-import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from veilgrid.errors import Finding, InputError
-from veilgrid.scenario.meters.axis import Survey
-from veilgrid.scenario.meters.labels import with_any_date
-from veilgrid.scenario.meters.model import MeterData, Unclear
+from veilgrid.scenario.meters.context import Survey
+from veilgrid.scenario.meters.model import MeterData
 from veilgrid.scenario.meters.settings import SETTINGS_FILE
+from veilgrid.scenario.series.labels import name_of_file, with_any_date
+from veilgrid.scenario.series.settings import Unclear, toml_value
 
 _ROUNDS_MAX: Final = 4
 """An answer may bring up the next question, such as that of the unit after that of the dates."""
@@ -77,10 +77,14 @@ def questions_of(findings: Iterable[Finding], surveys: Mapping[str, Survey]) -> 
     for file, own in by_file.items():
         question = _question(file, own, surveys.get(file, Survey(())))
         by_scope.setdefault(json.dumps(question.scope), []).append(question)
-    return [
-        replace(group[0], files=tuple(question.files[0] for question in group))
-        for group in by_scope.values()
-    ]
+    questions = []
+    for group in by_scope.values():
+        question = replace(group[0], files=tuple(question.files[0] for question in group))
+        if question.proposal == {"table": True} and len({*map(name_of_file, question.files)}) > 1:
+            # The files of several members share the headers of one portal.
+            question = replace(question, proposal={"table": False})
+        questions.append(question)
+    return questions
 
 
 def _question(file: str, findings: Sequence[Unclear], survey: Survey) -> Question:
@@ -137,7 +141,7 @@ def try_proposals(
             lines = data.describe()
             if len(lines) > _METERS_SHOWN_MAX:
                 lines[_METERS_SHOWN_MAX:] = [f"and {len(lines) - _METERS_SHOWN_MAX} more meters"]
-            totals = "".join(f"# {_toml(line)[1:-1]}\n" for line in lines)
+            totals = "".join(f"# {toml_value(line)[1:-1]}\n" for line in lines)
             problem = (
                 "needs the answers. These are a guess with which the files can be read; add them "
                 f"if the totals are right:\n\n{format_sections(sections)}{totals}"
@@ -159,14 +163,6 @@ def _merge(sections: list[Section], question: Question) -> None:
 def format_sections(sections: Iterable[Mapping[str, Any]]) -> str:
     """Return sections as the text of ``meters.toml``."""
     return "\n".join(
-        "[[meter]]\n" + "".join(f"{key} = {_toml(value)}\n" for key, value in section.items())
+        "[[meter]]\n" + "".join(f"{key} = {toml_value(value)}\n" for key, value in section.items())
         for section in sections
     )
-
-
-def _toml(value: object) -> str:
-    if isinstance(value, Mapping):
-        entries = (f"{_toml(key)} = {_toml(entry)}" for key, entry in value.items())
-        return f"{{ {', '.join(entries)} }}"
-    text = json.dumps(value, ensure_ascii=False)
-    return re.sub(r"[\x7f-\x9f]", lambda match: f"\\u{ord(match[0]):04x}", text)

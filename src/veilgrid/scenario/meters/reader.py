@@ -1,7 +1,6 @@
 """Read meter files into meters on one time axis. docs/meter-files.md describes the files."""
 
 import gc
-import glob
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -9,16 +8,14 @@ from datetime import date, tzinfo
 from functools import partial
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
-import numpy as np
-
 from veilgrid.errors import InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.discovery import InputFile
-from veilgrid.scenario.downloads.time_columns import parse_zone
 from veilgrid.scenario.meters import period
 from veilgrid.scenario.meters.assembly import Assembler, find_main_meters, warn_of_unusual_size
-from veilgrid.scenario.meters.axis import Context, Survey
 from veilgrid.scenario.meters.channels import Channel, TableReader, unit_of_file
+from veilgrid.scenario.meters.columns import Columns
+from veilgrid.scenario.meters.context import Context, Survey
 from veilgrid.scenario.meters.doubts import (
     check_balances,
     check_directions,
@@ -27,12 +24,14 @@ from veilgrid.scenario.meters.doubts import (
     warn_of_copies,
 )
 from veilgrid.scenario.meters.files import MeterFiles, MeterSource
-from veilgrid.scenario.meters.labels import meter_unit
-from veilgrid.scenario.meters.model import DIRECTIONS, MeterData, MeterOptions, Unclear
-from veilgrid.scenario.meters.naming import find_lookalikes, group_by_meter
+from veilgrid.scenario.meters.model import DIRECTIONS, MeterData, MeterOptions
+from veilgrid.scenario.meters.naming import group_by_meter
 from veilgrid.scenario.meters.questions import Section, UnclearInput, questions_of, try_proposals
-from veilgrid.scenario.meters.settings import read_sections, settings_of
-from veilgrid.scenario.meters.shapes import Grid, read_grids
+from veilgrid.scenario.meters.settings import FileSettings, read_sections, settings_of
+from veilgrid.scenario.series.labels import meter_unit
+from veilgrid.scenario.series.shapes import Grid, read_grids
+from veilgrid.scenario.series.time_columns import parse_zone
+from veilgrid.scenario.series.times import errors_within
 from veilgrid.tables.diagnostics import Diagnostics, merge_repeated_findings
 
 
@@ -71,14 +70,31 @@ def read_meters(
         raise
 
 
-def is_export(grid: Grid, options: MeterOptions, settings: Sequence[InputFile]) -> bool:
-    """Return whether a table, or its beginning, has dated rows and quantities for headers."""
-    context = Context(options=options, diagnostics=Diagnostics())
-    sections = [section for file in settings for section in read_sections(file, Diagnostics())]
-    own = settings_of([options.settings, *sections], grid.file, grid.header)
+def is_export(grid: Grid, settings: FileSettings, options: MeterOptions, horizon: Horizon) -> bool:
+    """Return whether the headers of a table name quantities, as in an export, and not members."""
+    context = Context(
+        options=options, diagnostics=Diagnostics(), zone=horizon.zone, horizon=horizon
+    )
     with suppress(InputError):  # The survey is made before any question is asked.
-        TableReader(grid, "", own, context).channels()
+        Columns(grid, settings, context)
     return grid.file in context.headers and not context.headers[grid.file].is_table
+
+
+def read_tables(
+    grids: Sequence[Grid], unit: str, settings: FileSettings, context: Context
+) -> MeterData:
+    """Read the tables of one file over all their time, in their own intervals.
+
+    ``unit`` is the default of the file. Errors in rows count only within the context's horizon,
+    unless its period is open.
+
+    Raises
+    ------
+    InputError
+        If the tables cannot be read or are ambiguous.
+    """
+    channels = [c for grid in grids for c in TableReader(grid, unit, settings, context).channels()]
+    return _assemble(channels, (None, None), None, context)
 
 
 def _read_with(
@@ -104,15 +120,12 @@ def _read_with(
     sections = [section for file in files.settings for section in read_sections(file, own)]
     _raise_errors(own)
     try:
-        sections = [dict(options.settings), *sections, *answers]
+        sections = [*sections, *answers]
         channels = _read_files(files, sections, context)
-        if exports := find_lookalikes(channels, context):
-            known = [{"file": glob.escape(file), "table": False} for file in exports]
-            return _read_with(sources, options, days, horizon, diagnostics, [*answers, *known])
         if options.is_zone_assumed and period.contradicts_zone(context, channels):
             options = replace(options, zone="", is_zone_assumed=False)
             return _read_with(sources, options, days, horizon, diagnostics, answers)
-        data = _assemble(channels, days, context)
+        data = _assemble(channels, days, horizon, context)
     except UnclearInput:
         raise
     except InputError as error:
@@ -136,10 +149,13 @@ def _read_files(files: MeterFiles, sections: Sequence[Section], context: Context
 
 
 def _assemble(
-    channels: list[Channel], days: tuple[date | None, date | None], context: Context
+    channels: list[Channel],
+    days: tuple[date | None, date | None],
+    horizon: Horizon | None,
+    context: Context,
 ) -> MeterData:
-    """Put the channels of all files on one time axis, as meters."""
-    options, own, horizon = context.options, context.diagnostics, context.horizon
+    """Put the channels of all files on a horizon, or else on their own time axis, as meters."""
+    options, own = context.options, context.diagnostics
     names = list(dict.fromkeys(channel.file for channel in channels))
     source = names[0] if len(names) == 1 else f"the {len(names)} meter files"
     period.check_steps(channels, context)
@@ -157,7 +173,8 @@ def _assemble(
         horizon = period.infer_horizon(by_meter, days, zone, source, context)
     for name in [name for name in options.required if name not in by_meter]:
         own.add_error(source, f"has no column {name}", "add its net demand")
-    _report_faults(context, horizon)
+    needed = horizon if context.is_period_open else context.horizon or horizon
+    own.errors += errors_within(context.faults, needed)
     if not options.allows_gaps and not own.errors:
         own.errors += period.check_coverage(
             channels, horizon, source, estimates_gaps=options.estimates_gaps
@@ -229,20 +246,6 @@ def _check_options(options: MeterOptions, diagnostics: Diagnostics) -> tzinfo | 
         problem = f"is {options.zone!r}, which is not a known time zone"
         diagnostics.add_error("--zone", problem, "for example Europe/Vienna")
         return None
-
-
-def _report_faults(context: Context, horizon: Horizon) -> None:
-    """Turn the faults within the period into errors."""
-    start = horizon.local_time(0).timestamp() / 60
-    context.diagnostics.errors += [
-        Unclear(fault.where, fault.problem, fault.advice, fault.file, fault.proposal)
-        for fault in context.faults
-        if np.isnan(fault.instant)
-        or (
-            fault.instant < start + horizon.minutes
-            and (fault.instant >= start or fault.end > start)
-        )
-    ]
 
 
 def _raise_errors(diagnostics: Diagnostics) -> None:

@@ -7,8 +7,8 @@ from fnmatch import fnmatchcase
 from typing import Any, Final
 
 from veilgrid.scenario.discovery import InputFile
-from veilgrid.scenario.downloads.time_columns import parse_zone
 from veilgrid.scenario.meters.model import DIRECTIONS
+from veilgrid.scenario.series.settings import TIME_CHOICES, TableSettings, expected_value
 from veilgrid.scenario.settings import read_toml
 from veilgrid.tables.diagnostics import Diagnostics, suggest_name
 from veilgrid.tables.units import unit_of
@@ -27,9 +27,8 @@ COLUMN_ROLES: Final = {
 }
 """The values of the setting ``columns``, with their meanings."""
 CHOICES: Final = {
-    "dates": ("day first", "month first"),
+    **TIME_CHOICES,
     "direction": DIRECTIONS,
-    "times": ("start", "end"),
     "missing": ("estimate", "zero"),
     "outliers": ("drop", "keep"),
 }
@@ -47,33 +46,24 @@ KEY_QUESTIONS: Final = {
 
 
 @dataclass(frozen=True, kw_only=True)
-class FileSettings:
+class FileSettings(TableSettings):
     """The settings of one file, as docs/meter-files.md lists them. Empty ones are detected."""
 
-    file: str = ""
     header: Sequence[str] = ()
     name: str = ""
     table: bool | None = None
-    unit: str = ""
-    time_zone: str = ""
     direction: str = ""
-    times: str = ""
-    dates: str = ""
-    cumulative: bool | None = None
-    missing: str = ""
     outliers: str = ""
-    ignore: Sequence[str] = ()
     columns: Mapping[str, str] = field(default_factory=dict)
+
+    def advise(self, file: str, setting: str) -> str:
+        """Return the remedy that consists in writing a setting for a file."""
+        return advise(file, setting)
 
 
 def advise(file: str, setting: str) -> str:
     """Return the remedy that consists in a setting for a file."""
     return f'write {setting} under [[meter]] with file = "{file}" in {SETTINGS_FILE}'
-
-
-def is_meter_unit(text: str) -> bool:
-    """Return whether a text is a unit of active energy or power."""
-    return getattr(unit_of(text), "kind", "") in ("energy", "power")
 
 
 def read_sections(file: InputFile, diagnostics: Diagnostics) -> list[dict[str, Any]]:
@@ -117,8 +107,6 @@ def is_valid(key: str, value: object) -> bool:
 
 def _expected(key: str, value: object) -> str:
     """Return what a key needs; empty if the value is valid."""
-    if key in ("cumulative", "table"):
-        return "" if isinstance(value, bool) else "true or false"
     if key in ("ignore", "header"):
         is_right = isinstance(value, list) and all(isinstance(entry, str) for entry in value)
         return "" if is_right else "a list of headers"
@@ -126,13 +114,9 @@ def _expected(key: str, value: object) -> str:
         is_right = isinstance(value, dict) and all(str(v) in COLUMN_ROLES for v in value.values())
         roles = ", ".join(COLUMN_ROLES)
         return "" if is_right else f'a table such as {{ "HEADER" = "export" }}, with {roles}'
-    if not isinstance(value, str):
-        return "a string in quotes"
-    if key == "unit" and not is_meter_unit(value):
+    if key == "unit" and getattr(unit_of(str(value)), "kind", "") not in ("energy", "power"):
         return 'a unit of energy or power, such as "kWh"'
-    if key == "time_zone" and parse_zone(value) is None:
-        return 'a time zone such as "UTC+1" or "Europe/Vienna"'
-    return "" if value in CHOICES.get(key, (value,)) else f"one of {', '.join(CHOICES[key])}"
+    return expected_value(key, value, CHOICES)
 
 
 def applies_to(section: Mapping[str, Any], file: str) -> bool:

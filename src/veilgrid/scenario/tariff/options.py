@@ -1,13 +1,13 @@
 """The options by which commands state what ``[tariff]`` states in ``scenario.toml``."""
 
-import re
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
 from veilgrid.errors import Finding, InputError
-from veilgrid.scenario.downloads.price_formula import FORMULA_EXAMPLE, TEXT_EXAMPLE, read_formula
-from veilgrid.scenario.downloads.sources import SourceOptions
+from veilgrid.scenario.series.settings import Unclear
+from veilgrid.scenario.sources.options import TARIFF_FILE, SourceOptions
+from veilgrid.scenario.tariff.formula import read_formula
 from veilgrid.tables.diagnostics import Diagnostics
 from veilgrid.tables.units import price_factor
 
@@ -17,8 +17,6 @@ _OPTIONS: Final = {
     "price": "--price-column",
     "unit": "--price-unit",
 }
-_SETTING: Final = re.compile(rf'\b({"|".join(_OPTIONS)}) = (?=")')
-_SECTION: Final = " under [tariff] in scenario.toml"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -53,20 +51,21 @@ class TariffOptions:
             advice = f'give a unit in {currency}, such as "{currency}/MWh" or "ct/kWh"'
             findings.add_error("--price-unit", f"is {self.unit!r}", advice)
         if findings.errors:
-            raise InputError(name_options(findings.errors))
+            raise InputError(findings.errors)
         diagnostics.warnings += findings.warnings
-        return SourceOptions(buy=buy, sell=sell, price=self.price, unit=self.unit)
+        return SourceOptions(
+            table=TARIFF_FILE, buy=buy, sell=sell, price=self.price, unit=self.unit
+        )
 
 
 def name_options(findings: Iterable[Finding]) -> list[Finding]:
-    """Rewrite advice about those keys of ``[tariff]`` that have an option."""
+    """Replace advice about ``scenario.toml`` by the options that stand for the proposed keys."""
     result = []
     for finding in findings:
-        advice = finding.advice.replace(FORMULA_EXAMPLE, f'buy = "{TEXT_EXAMPLE}"')
-        if _SETTING.search(advice):
-            advice = _SETTING.sub(lambda match: f"{_OPTIONS[match[1]]} ", advice)
-            finding = replace(
-                finding, advice=advice.replace(_SECTION, "").replace("write ", "add ")
-            )
+        if isinstance(finding, Unclear) and (finding.proposal or finding.remedy):
+            proposed = finding.proposal.items()
+            options = [f'{_OPTIONS[key]} "{value}"' for key, value in proposed if key in _OPTIONS]
+            advice = f"add {' and '.join(options)}" if options else finding.remedy
+            finding = replace(finding, advice=advice)
         result.append(finding)
     return result

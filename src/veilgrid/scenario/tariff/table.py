@@ -1,17 +1,27 @@
-"""The cells of a tariff file under their own headers, and checks that every use of it shares."""
+"""Read the file of a tariff: its prices for import and feed-in, and when its rows apply."""
 
 import re
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import cached_property
 from math import isfinite
-from statistics import median_low
 from typing import Final
 
 import numpy as np
 
+from veilgrid.errors import InputError
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import InputFile
-from veilgrid.scenario.downloads.time_columns import TIME_ALIASES, is_time, split_words
+from veilgrid.scenario.series.labels import series_unit
+from veilgrid.scenario.series.settings import Unclear
+from veilgrid.scenario.series.time_columns import is_time, split_words
+from veilgrid.scenario.sources.options import SourceOptions
+from veilgrid.scenario.sources.parts import Column, Part, Request, TimedRows, read_columns
+from veilgrid.scenario.sources.reader import SeriesTable
+from veilgrid.scenario.sources.table import SourceTable, Term
 from veilgrid.scenario.tariff.calendar import parse_months, parse_weekdays
+from veilgrid.scenario.tariff.formula import FORMULA_EXAMPLE, TEXT_EXAMPLE
+from veilgrid.scenario.tariff.schedule import CALENDAR_ALIASES, find_schedule
 from veilgrid.tables.cells import Sheet
 from veilgrid.tables.reader import (
     TOTALS_LABEL,
@@ -19,11 +29,13 @@ from veilgrid.tables.reader import (
     HeaderMatcher,
     Table,
     TableSchema,
+    check_unknown_columns,
+    format_names,
     parse_quantity,
     parse_table,
     quote_text,
-    read_sheet,
 )
+from veilgrid.tables.units import unit_of
 
 PRICE_ALIASES: Final = {
     "buy": (
@@ -36,82 +48,220 @@ PRICE_ALIASES: Final = {
     ),
 }
 """Common names of the columns of the grid's prices."""
-CALENDAR_ALIASES: Final = {
-    "days": ("weekday", "weekdays", "day of week", "tage", "wochentag", "wochentage"),
-    "months": ("month", "season", "seasons", "monat", "monate", "saison", "jahreszeit"),
-}
-"""Common names of the columns that restrict a row to some weekdays or months."""
+_PRICE: Final = re.compile(r"price|preis|prijs|prix|precio|pris|hinta|tarif|\brate\b|\blmp\b|vat")
+_RETAIL: Final = re.compile("buy|import|purchase|bezug")
 _MARKET: Final = re.compile(r"market|markt|spot|day ?ahead|epex|börse|wholesale")
+_AUCTION: Final = re.compile(r"sequence|auction|auktion")
 _NET_METERING: Final = re.compile(r"net ?meter|salder|surplus|excess|überschuss")
 
 
-def read_tariff_table(file: InputFile, diagnostics: Diagnostics) -> Table | None:
-    """Return the table with its own headers and unconverted cells, unless it has no header."""
-    texts = (*TIME_ALIASES, *CALENDAR_ALIASES)
-    aliases = TIME_ALIASES | CALENDAR_ALIASES | PRICE_ALIASES
-    matcher = HeaderMatcher(
-        TableSchema(required=(), optional=tuple(aliases), aliases=aliases, text_columns=texts)
+class BareMarketPrice(Unclear):
+    """A warning that a wholesale price is taken for the retail prices of import and feed-in."""
+
+
+def fixed_prices(source: SourceOptions, count: int) -> tuple[Floats, Floats] | None:
+    """Return the prices for import and feed-in if neither depends on a table."""
+    if source.buy and source.sell and source.buy.factor == source.sell.factor == 0.0:
+        return source.buy.apply(np.zeros(count)), source.sell.apply(np.zeros(count))
+    return None
+
+
+def open_tariff(
+    file: InputFile, source: SourceOptions, currency: str, diagnostics: Diagnostics
+) -> SourceTable:
+    """Return a tariff's table without its notes and totals, or raise an `InputError`."""
+    schema = TableSchema(
+        required=("buy",) if source.sell else ("buy", "sell"),
+        optional=("sell", *CALENDAR_ALIASES),
+        aliases=PRICE_ALIASES | CALENDAR_ALIASES,
+        text_columns=tuple(CALENDAR_ALIASES),
+        file_units=dict.fromkeys(PRICE_ALIASES, source.unit),
+        currency=currency,
     )
-    sheet = read_sheet(file.name, file.data, matcher, diagnostics)
-    if sheet is None:
-        return None
-    sheet = without_notes(file.name, sheet, diagnostics)
-    header_index = matcher.find_header_row(sheet.rows)[0]
-    plain = HeaderMatcher(TableSchema(required=()))
-    return parse_table(file.name, sheet, plain, diagnostics, header_index=header_index)
-
-
-def without_notes(file: str, sheet: Sheet, diagnostics: Diagnostics) -> Sheet:
-    """Leave out the lines of text and the rows of totals among and below the rows of prices."""
-    if not sheet.rows:
-        return sheet
-    filled = [[cell for cell in cells if cell] for _, cells in sheet.rows]
-    width = median_low(map(len, filled))
-    kept, is_in_data = [], False
-    headers = []
-    for (line, cells), texts in zip(sheet.rows, filled, strict=True):
-        if not is_in_data:
-            is_in_data = len(texts) >= width and any(map(_is_number, texts))
-            headers.append(texts)
-        elif texts and _is_note(texts) and texts not in headers and not texts[0].startswith("#"):
-            problem = f"has no price for a time and is skipped: {quote_text(texts[0])}"
-            diagnostics.add_warning(f"{file} row {line}", problem)
-            continue
-        kept.append((line, cells))
-    return replace(sheet, rows=kept)
-
-
-def _is_number(text: str) -> bool:
-    return isfinite(parse_quantity(text)[0])
+    table = SourceTable.open(file, source, schema, diagnostics)
+    is_note = [_is_note(list(filter(None, cells))) for _, cells in table.grid.rows]
+    if all(is_note):  # Its cells are then reported as invalid.
+        return table
+    for line, cells in (row for row, skip in zip(table.grid.rows, is_note, strict=True) if skip):
+        problem = f"has no price for a time and is skipped: {quote_text(max(cells, key=len))}"
+        diagnostics.add_warning(f"{file.name} row {line}", problem)
+    return table.select([not skip for skip in is_note])
 
 
 def _is_note(texts: list[str]) -> bool:
     if TOTALS_LABEL.fullmatch(texts[0]):
         return True
     return not any(
-        _is_number(text) or is_time(text) or parse_weekdays(text) or parse_months(text)
+        isfinite(parse_quantity(text)[0])
+        or is_time(text)
+        or parse_weekdays(text)
+        or parse_months(text)
         for text in reversed(texts)
     )
 
 
-def reject_net_metering(table: Table, column: str, diagnostics: Diagnostics) -> None:
-    """Reject a column that is not read if it prices the surplus that remains after netting."""
-    if _NET_METERING.search(split_words(column)):
-        diagnostics.add_error(
-            table.cell_location(table.header_line, column),
-            "describes net metering, in which feed-in offsets the draw of other intervals, and "
-            "that is not supported",
-            "remove the column and bill only shared energy with --shared-only, because the "
-            "supplier nets the rest; if it is the price of all feed-in, name it sell",
-        )
+class TariffFile:
+    """A tariff's table on a horizon. Its methods raise an `InputError` if it is unusable.
+
+    Attributes
+    ----------
+    has_offsets
+        True if its times state their offset from UTC.
+    """
+
+    def __init__(self, table: SourceTable, request: Request) -> None:
+        self._request = request
+        self._rows: TimedRows | None = None
+        self.has_offsets = False
+        if schedule := find_schedule(table):
+            self.table = replace(table, skipped=table.skipped | {*schedule.positions.values()})
+            self._part = schedule.part(request.horizon)
+            return
+        self.table = _first_auction(table)
+        self.table.require_one_series()
+        self._rows = TimedRows(self.table, request)
+        self._part = self._rows.part
+        self.has_offsets = self._rows.times.has_offsets
+
+    @cached_property
+    def cells(self) -> Table:
+        """The rows with their own headers and unconverted cells."""
+        grid, own = self.table.grid, Diagnostics()
+        header = [grid.full_header(position) for position in range(len(grid.header))]
+        sheet = Sheet("", grid.separator, [(grid.header_line, header), *grid.rows])
+        plain = HeaderMatcher(TableSchema(required=()))
+        cells = parse_table(grid.file, sheet, plain, own, header_index=0)
+        if cells is None or own.errors:
+            raise InputError(own.errors)
+        return cells
+
+    def align(self, columns: Mapping[str, Sequence[float]]) -> dict[str, Floats]:
+        """Return further rates, which the caller has parsed for each row, by interval."""
+        rates = [Column(name=n, header=n, values=np.array(own)) for n, own in columns.items()]
+        return self._aligned([replace(self._part, columns=rates)], self.table).values()
+
+    def prices(self, skipped: Sequence[int] = ()) -> SeriesTable:
+        """Return ``buy`` and ``sell`` after their formulas. ``skipped`` are other rates."""
+        table = replace(self.table, skipped=self.table.skipped | {*skipped})
+        terms, source = self._price_terms(table), table.source
+        if self._rows:
+            parts = self._rows.parts(terms, finds_registers=False)
+        else:
+            columns = read_columns(table, terms, self._request, 60.0)
+            parts = [replace(self._part, columns=columns)]
+        result = self._aligned(parts, table)
+        buy = result.series["buy"]
+        sell = result.series.get("sell", buy)
+        if source.sell is None and sell is buy:
+            _warn_of_one_price(table, buy.column.header)
+        elif source.sell is None and _has_inverted_sell(buy.values, sell.values):
+            problem = (
+                "has a mostly negative price for feed-in, so members pay for what they feed in"
+            )
+            advice = "if it is a credit, " + source.advise("", 'sell = "-market"')
+            warning = Unclear(table.grid.file, problem, advice, proposal={"sell": "-market"})
+            table.diagnostics.warnings.append(warning)
+        for name, series, formula in (("buy", buy, source.buy), ("sell", sell, source.sell)):
+            values = formula.apply(series.values) if formula else series.values
+            result.series[name] = replace(series, values=values)
+        return result
+
+    def _aligned(self, parts: Sequence[Part], table: SourceTable) -> SeriesTable:
+        result, error_count = SeriesTable(), len(table.diagnostics.errors)
+        result.add(parts, table, self._request)
+        result.is_valid = len(table.diagnostics.errors) == error_count
+        return result
+
+    def _price_terms(self, table: SourceTable) -> list[Term]:
+        """Return the columns ``buy`` and ``sell``; a single market price is read as ``buy``."""
+        grid, currency = table.grid, table.matcher.schema.currency.upper()
+        headers = [grid.header[position] for position in table.named]
+        roles = {match.column for header in headers for match in table.matcher.match_cell(header)}
+        is_retail = "sell" in roles or any(_RETAIL.search(split_words(h)) for h in headers)
+        if table.source.price:
+            position = grid.require_column(table.source.price, "price")
+        elif is_retail or not table.numeric:
+            return _retail_terms(table)
+        else:
+            position = _market_column(table, currency)
+            table.warn_of_unread([position])
+        table.check_titles()
+        units = {word: unit_of(word) for word in split_words(grid.header[position]).upper().split()}
+        codes = [code for code, unit in units.items() if unit and unit.currencies == {code}]
+        if currency and codes and currency not in codes:
+            problem = f"is in {codes[0]}, but the currency is {currency}"
+            remedy = "correct the currency, or download the other prices"
+            table.reject(grid.location(position), problem, remedy)
+        return [table.term("buy", position)]
 
 
-def is_market_price(header: str) -> bool:
-    """Return whether a header names a wholesale price, which no supplier bills as it is."""
-    return bool(_MARKET.search(split_words(header)))
+def _retail_terms(table: SourceTable) -> list[Term]:
+    """Return the named prices, and report the other columns."""
+    terms, unknown = table.named_terms()
+    grid = table.grid
+    for position in unknown:
+        if _NET_METERING.search(split_words(grid.header[position])):
+            table.diagnostics.add_error(
+                grid.location(position),
+                "describes net metering, in which feed-in offsets the draw of other intervals, and "
+                "that is not supported",
+                "remove the column and bill only shared energy with --shared-only, because the "
+                "supplier nets the rest; if it is the price of all feed-in, name it sell",
+            )
+    header = (*(term.name for term in terms), *(grid.header[position] for position in unknown))
+    names = Table(grid.file, header, (), grid.header_line)
+    check_unknown_columns(names, tuple(PRICE_ALIASES), table.diagnostics)
+    return terms
 
 
-def has_inverted_sell(buy: Floats, sell: Floats) -> bool:
+def _market_column(table: SourceTable, currency: str) -> int:
+    """Return the only column that looks like a price, preferably a day-ahead one."""
+    words = {position: split_words(header) for position, header in table.numeric.items()}
+    candidates = [
+        position
+        for position, header in table.numeric.items()
+        if "/" in series_unit(header) or _PRICE.search(words[position])
+    ] or list(words)
+    for preferred in ("day ahead", rf"\b{re.escape(currency.casefold())}\b"):
+        candidates = [p for p in candidates if re.search(preferred, words[p])] or candidates
+    if len(candidates) > 1:
+        listed = format_names(table.numeric.values())
+        problem = f"has several columns that may be the price: {listed}"
+        table.reject(table.header_location, problem, price=table.numeric[candidates[0]])
+    return candidates[0]
+
+
+def _first_auction(table: SourceTable) -> SourceTable:
+    """Keep, for each time, the rows of the auction whose label sorts first."""
+    for position in table.others if table.time_cells else ():
+        header, cells = table.grid.header[position], table.grid.columns[position]
+        if not _AUCTION.search(split_words(header)) or len({*cells}) > 9:
+            continue
+        pairs = list(zip(table.time_cells, cells, strict=True))
+        first: dict[tuple[str, ...], str] = {}
+        for time, auction in pairs:
+            first[time] = min(auction, first.get(time, auction))
+        for time, other in [pair for pair in pairs if pair[1] != first[pair[0]]][:1]:
+            problem = f"lists several auctions; the first, {quote_text(first[time])}, is used"
+            file, place = table.grid.file, table.grid.location(position)
+            remedy = "for another, remove its rows"
+            warning = table.source.unclear(file, place, problem, remedy, where={header: other})
+            table.diagnostics.warnings.append(warning)
+        return table.select([auction == first[time] for time, auction in pairs], position)
+    return table
+
+
+def _warn_of_one_price(table: SourceTable, header: str) -> None:
+    """Warn that one price serves both directions; no supplier bills a wholesale price as it is."""
+    uses = "sell" if table.source.buy else "buy and sell"
+    problem = f"has one price, which is used for {uses} without fees or taxes"
+    advice = table.source.advise("", f'e.g. {FORMULA_EXAMPLE} and sell = "market"')
+    kind = BareMarketPrice if _MARKET.search(split_words(header)) else Unclear
+    proposal = {"buy": TEXT_EXAMPLE, "sell": "market"}
+    table.diagnostics.warnings.append(kind(table.grid.file, problem, advice, proposal=proposal))
+
+
+def _has_inverted_sell(buy: Floats, sell: Floats) -> bool:
     """Return whether feed-in seems to be priced as a cost, so that a negative price is a credit."""
     if np.mean((sell < 0.0) & (buy > 0.0)) <= 0.5:
         return False

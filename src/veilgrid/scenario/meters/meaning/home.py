@@ -10,9 +10,9 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.scenario.meters import labels
-from veilgrid.scenario.meters.labels import Label
 from veilgrid.scenario.meters.meaning.values import Profile, find_balances, find_grid_pairs
+from veilgrid.scenario.series import labels
+from veilgrid.scenario.series.labels import Label
 
 _OPEN: Final = "open"
 _BATTERY: Final = ("battery", "charge", "discharge")
@@ -164,7 +164,9 @@ class Home:
         is_alone = all(len(self._having(role)) == 1 for role in roles)
         # Beside other flows of the home, only a balance tells the grid from a plant or a battery.
         flows = {*self._having(_OPEN, "consumption", "generation", *_BATTERY)} - {*pair}
-        is_proved = not flows or any({*pair} <= signs.keys() for signs in self._balances)
+        is_proved = any({*pair} <= signs.keys() for signs in self._balances)
+        if not flows:  # Without a word for it, the feed-in may be the whole generation.
+            is_proved |= self.labels[pair[1]].role == "export" or pair[0].excludes(pair[1])
         if is_alone and (is_stated or (is_proved and {*self._having(_OPEN)} <= explained)):
             self._assign(pair[:1], "import")
             self._assign(pair[1:], "export")

@@ -2,19 +2,21 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import NoReturn
 
 import numpy as np
 
 from veilgrid.errors import InputError
 from veilgrid.grid.network import Integers
-from veilgrid.scenario.meters.axis import Context, Survey
-from veilgrid.scenario.meters.labels import Label
+from veilgrid.scenario.meters.context import Context, Survey
 from veilgrid.scenario.meters.meaning.home import Home
 from veilgrid.scenario.meters.meaning.members import Members
 from veilgrid.scenario.meters.meaning.values import Profile
-from veilgrid.scenario.meters.model import DIRECTIONS, Unclear, UnclearFlow
+from veilgrid.scenario.meters.model import DIRECTIONS, UnclearFlow
 from veilgrid.scenario.meters.settings import FileSettings, advise
-from veilgrid.scenario.meters.shapes import Grid
+from veilgrid.scenario.series.labels import Label, has_known_word
+from veilgrid.scenario.series.settings import Unclear
+from veilgrid.scenario.series.shapes import Grid
 from veilgrid.tables.diagnostics import format_names
 
 
@@ -49,19 +51,36 @@ class Interpreter:
         home = Home(series, is_own_file=is_own_file, only_load=self._context.options.only_load)
         if self._settings.direction and len(home.labels) == 1:
             home.doubtful.clear()
-        roles = (
-            home.guess() if home.doubtful else {c: r.declaration for c, r in home.labels.items()}
-        )
+        if home.doubtful:
+            self._ask_for_roles(series, home.guess(), home.doubtful[-1])
+        roles = {column: label.declaration for column, label in home.labels.items()}
         self._survey({c: roles.get(c, "ignore") for c in series}, is_table=False)
-        if not home.doubtful:
-            for column, label in home.labels.items():
-                if label.role in DIRECTIONS and column.label.name and not column.label.role:
-                    problem = f"is read as the {label.role}, because of its values"
-                    advice = advise(self._grid.file, f'columns = {{ "{column.header}" = "..." }}')
-                    where = f"{self._grid.file} column {column.header}"
-                    self._context.diagnostics.add_warning(where, problem, f"otherwise {advice}")
-            return home.labels
-        grid, column = self._grid, home.doubtful[-1]
+        for column, label in home.labels.items():
+            if label.role in DIRECTIONS and column.label.name and not column.label.role:
+                problem = f"is read as the {label.role}, because of its values"
+                advice = advise(self._grid.file, f'columns = {{ "{column.header}" = "..." }}')
+                where = f"{self._grid.file} column {column.header}"
+                self._context.diagnostics.add_warning(where, problem, f"otherwise {advice}")
+        return home.labels
+
+    def ask_for_kind(self, series: Sequence[Profile]) -> NoReturn:
+        """Raise the question whether the series belong to one member or to several."""
+        self._survey(dict.fromkeys(series, ""), is_table=True)
+        file, names = self._grid.file, format_names(column.header for column in series)
+        problem = f"may be one member's export, or have a member in each of the columns {names}"
+        advice = (
+            f"if they are members, list them in the table of members, or "
+            f"{advise(file, 'table = true')}; otherwise write table = false there"
+        )
+        is_table = not any(has_known_word(column.label.text) for column in series)
+        raise InputError([Unclear(file, problem, advice, file, {"table": is_table})])
+
+    def _ask_for_roles(
+        self, series: Sequence[Profile], roles: dict[Profile, str], column: Profile
+    ) -> NoReturn:
+        """Raise the question about one meter's series, of which ``column`` is in doubt."""
+        self._survey({c: roles.get(c, "ignore") for c in series}, is_table=False)
+        grid = self._grid
         proposal = {own.header: role for own, role in roles.items()}
         problem = f"has no known direction, and {format_names(proposal)} may belong to one meter"
         if len(proposal) == 1:

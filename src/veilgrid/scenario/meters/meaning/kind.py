@@ -6,8 +6,6 @@ from itertools import permutations
 
 import numpy as np
 
-from veilgrid.scenario.downloads.time_columns import split_words
-from veilgrid.scenario.meters import labels
 from veilgrid.scenario.meters.meaning.values import (
     BALANCE_COLUMNS_MAX,
     Profile,
@@ -15,6 +13,8 @@ from veilgrid.scenario.meters.meaning.values import (
     find_grid_pairs,
 )
 from veilgrid.scenario.meters.settings import FileSettings
+from veilgrid.scenario.series import labels
+from veilgrid.scenario.series.time_columns import split_words
 from veilgrid.tables.encoding import fold_name
 
 
@@ -52,12 +52,18 @@ class Surroundings:
         return self.has_identifier or (self.is_in_folder and bool(self.stem))
 
 
-def is_table_of_members(columns: Sequence[Profile], around: Surroundings) -> bool:
-    """Return whether the headers name meters. The first rule that applies decides."""
+def is_table_of_members(columns: Sequence[Profile], around: Surroundings) -> bool | None:
+    """Return whether the headers name meters. The first rule that applies decides.
+
+    If none does, a file on its own is a table of members. For a file that has a name of its own in
+    a folder the result is ``None``, because it may as well be that member's export.
+    """
     for rule in (_by_declaration, _by_layout, _by_values, _by_words):
         if (is_table := rule(columns, around)) is not None:
             return is_table
-    return True
+    energies = _energies(columns)
+    is_open = around.is_own_file and len(_owners(energies)) > 1 and not _has_notation(energies)
+    return None if is_open else True
 
 
 def _by_declaration(columns: Sequence[Profile], around: Surroundings) -> bool | None:
@@ -157,6 +163,13 @@ def _has_marked_names(columns: Sequence[Profile]) -> bool:
     """Return whether each header has a direction and a name: ``anna import, mill export``."""
     is_marked = (not labels.is_nameless(c.label) and labels.role_of(c.label.text) for c in columns)
     return len(_owners(columns)) > 1 and all(is_marked)
+
+
+def _has_notation(columns: Sequence[Profile]) -> bool:
+    """Return whether headers are written as ``anna export``, and the rest have no known word."""
+    plain = [c for c in columns if not (c.label.name and labels.is_marked(c.label.text))]
+    has_words = any(labels.has_known_word(column.label.text) for column in plain)
+    return _has_marked_names(columns) or (len(plain) < len(columns) and not has_words)
 
 
 def _has_one_owner(columns: Sequence[Profile]) -> bool:

@@ -9,9 +9,9 @@ from dataclasses import replace
 
 import numpy as np
 
-from veilgrid.scenario.meters import labels
-from veilgrid.scenario.meters.labels import Label
 from veilgrid.scenario.meters.meaning.values import Profile
+from veilgrid.scenario.series import labels
+from veilgrid.scenario.series.labels import Label
 from veilgrid.tables.encoding import fold_name
 
 

@@ -9,15 +9,15 @@ import numpy as np
 
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats, Integers
-from veilgrid.scenario.downloads.time_columns import split_words
-from veilgrid.scenario.meters import labels
-from veilgrid.scenario.meters.axis import RowTimes
-from veilgrid.scenario.meters.labels import METERING_POINT, Label
 from veilgrid.scenario.meters.meaning.interpreter import Interpreter
 from veilgrid.scenario.meters.meaning.kind import Surroundings
 from veilgrid.scenario.meters.meaning.values import Profile
-from veilgrid.scenario.meters.shapes import Grid
-from veilgrid.scenario.meters.times import DAY
+from veilgrid.scenario.series import labels
+from veilgrid.scenario.series.axis import RowTimes
+from veilgrid.scenario.series.labels import METERING_POINT, Label
+from veilgrid.scenario.series.shapes import Grid
+from veilgrid.scenario.series.time_columns import split_words
+from veilgrid.scenario.series.times import DAY
 from veilgrid.tables.diagnostics import Diagnostics, format_names
 from veilgrid.tables.encoding import fold_name
 

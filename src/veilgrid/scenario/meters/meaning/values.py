@@ -9,7 +9,7 @@ from typing import Final
 import numpy as np
 
 from veilgrid.grid.network import Floats, Integers
-from veilgrid.scenario.meters.labels import Label
+from veilgrid.scenario.series.labels import Label
 
 BALANCE_COLUMNS_MAX: Final = 9
 """Balances are searched among this many columns, with every choice of signs."""
@@ -17,6 +17,7 @@ _NOISE_SHARE: Final = 0.02
 _BALANCE_ROWS_MIN: Final = 12
 _EXCLUSION_SHARE: Final = 0.2
 """While a home feeds in most, its import is below this share of its mean; its load is not."""
+_OVERLAP_SHARE: Final = 0.01
 
 
 @dataclass(eq=False)
@@ -91,6 +92,14 @@ class Profile:
         own, other = np.abs(self.kwh), np.abs(fed_in.kwh)
         is_peak = other >= np.median(other[other > 0])
         return bool(is_peak.sum() > 2 and own[is_peak].mean() < _EXCLUSION_SHARE * own.mean())
+
+    def excludes(self, fed_in: "Profile") -> bool:
+        """Return whether it never flows while the other does.
+
+        Import and gross generation overlap at every dawn, so the other is then no generation.
+        """
+        is_feeding = fed_in.kwh != 0
+        return bool(np.count_nonzero(self.kwh[is_feeding]) <= _OVERLAP_SHARE * is_feeding.sum())
 
     def repeats(self, other: "Profile") -> bool:
         """Return whether it has the energy of the other, as a column of the average power does."""

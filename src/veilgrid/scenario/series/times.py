@@ -13,13 +13,18 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
+from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats, Integers
+from veilgrid.scenario.series.resampling import durations, first_instant
+from veilgrid.scenario.series.settings import Unclear
 from veilgrid.scenario.timestamps import parse_time
+from veilgrid.tables.diagnostics import quote_text
 
 DAY: Final = 1440.0
 _EPOCH: Final = datetime(1970, 1, 1)  # noqa: DTZ001 - the origin of wall times
 _MINUTE: Final = timedelta(minutes=1)
 _YEARS: Final = range(1970, 2200)
+TIME_ADVICE: Final = "write it as 2026-06-01T00:15+02:00"
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +41,20 @@ class Fault:
     end: float = -np.inf
     file: str = ""
     proposal: Mapping[str, object] = field(default_factory=dict)
+
+
+def errors_within(faults: Sequence[Fault], horizon: Horizon) -> list[Unclear]:
+    """Return the errors of the faults that matter in a horizon."""
+    start = first_instant(horizon)
+    return [
+        Unclear(fault.where, fault.problem, fault.advice, fault.file, fault.proposal)
+        for fault in faults
+        if np.isnan(fault.instant)
+        or (
+            fault.instant < start + horizon.minutes
+            and (fault.instant >= start or fault.end > start)
+        )
+    ]
 
 
 class TimeParser(dict[str, int]):
@@ -97,11 +116,10 @@ def wall_times(instants: Floats, zone: tzinfo) -> Floats:
     return np.asarray(instants + offsets)
 
 
-def localise(walls: Floats, zone: tzinfo) -> tuple[Floats, NDArray[np.bool_]]:
-    """Return the instants of wall times, and which of these daylight saving skips.
+def both_passes(walls: Floats, zone: tzinfo) -> tuple[Floats, Floats]:
+    """Return the instants of wall times by the offsets before and after a change of the clocks.
 
-    The two passes of a repeated hour are told apart by the order of the times, whether one pass
-    follows the other or the two alternate.
+    The second is later for a time that occurs twice, and earlier for one that is skipped.
     """
 
     def offset(wall: float, fold: int = 0) -> float:
@@ -110,17 +128,68 @@ def localise(walls: Floats, zone: tzinfo) -> tuple[Floats, NDArray[np.bool_]]:
 
     days, inverse = np.unique(walls // DAY * DAY, return_inverse=True)
     early, late = (np.array([offset(day + shift) for day in days.tolist()]) for shift in (0, DAY))
-    offsets, is_skipped = early[inverse], np.zeros(len(walls), bool)
-    latest: dict[int, float] = {}
+    first = walls - early[inverse]
+    second = first.copy()
     for index in np.flatnonzero((early != late)[inverse]):
-        wall, day = float(walls[index]), int(inverse[index])
-        first, second = offset(wall), offset(wall, 1)
-        offsets[index], is_skipped[index] = first, first < second
-        if first > second:
-            previous = latest.get(day, -np.inf)
-            offsets[index] = second if wall <= previous else first
-            latest[day] = np.inf if wall < previous else wall
-    return walls - offsets, is_skipped
+        wall = float(walls[index])
+        first[index] = wall - offset(wall)
+        second[index] = wall - offset(wall, 1)
+    return first, second
+
+
+def localise(walls: Floats, zone: tzinfo) -> tuple[Floats, NDArray[np.bool_]]:
+    """Return the instants of wall times, and which of these daylight saving skips.
+
+    The two passes of a repeated hour are told apart by the order of the times, whether one pass
+    follows the other or the two alternate.
+    """
+    instants, second = both_passes(walls, zone)
+    is_skipped = second < instants
+    latest: dict[float, float] = {}
+    for index in np.flatnonzero(second > instants):
+        wall = float(walls[index])
+        previous = latest.get(wall // DAY, -np.inf)
+        if wall <= previous:
+            instants[index] = second[index]
+        latest[wall // DAY] = np.inf if wall < previous else wall
+    return instants, is_skipped
+
+
+def on_first_day(times_of_day: Floats, first_wall: float) -> Floats:
+    """Date times of day. The date advances where they fall back by more than half a day."""
+    known = np.flatnonzero(~np.isnan(times_of_day))
+    days = np.zeros(len(times_of_day))
+    days[known[1:]] = np.cumsum(np.diff(times_of_day[known]) < -DAY / 2)
+    return np.asarray(first_wall // DAY * DAY + times_of_day + DAY * days)
+
+
+def wall_period(horizon: Horizon) -> tuple[float, float]:
+    """Return the wall times at which a horizon begins and ends."""
+    return wall_time(horizon.local_time(0)), wall_time(horizon.local_time(horizon.interval_count))
+
+
+def parse_times(texts: Sequence[str], horizon: Horizon) -> tuple[Floats, dict[int, str]]:
+    """Return the minutes from the start of a horizon to each time of a list of events.
+
+    An invalid time is NaN, and the second result has its problem by its index.
+    """
+    period = wall_period(horizon)
+    day_first, month_first, offsets = TimeParser().parse(texts)
+    walls = choose_date_order(day_first, month_first, period)
+    minutes = np.full(len(texts), np.nan)
+    if walls is None:
+        return minutes, {0: f"is {quote_text(texts[0])}; the day or the month may be first"}
+    walls = np.where(walls > DAY, walls, on_first_day(walls, period[0]))
+    known = np.flatnonzero(~np.isnan(walls))
+    instants, is_skipped = localise(walls[known], horizon.zone)
+    instants[is_skipped & (walls[known] % 60 != 0)] = np.nan  # 02:00 is the moment of the change.
+    minutes[known] = instants
+    minutes = np.where(np.isnan(offsets), minutes, walls - offsets) - first_instant(horizon)
+    problems = {}
+    for index in np.flatnonzero(np.isnan(minutes)).tolist():
+        cause = "a time is needed" if np.isnan(walls[index]) else "which daylight saving skips"
+        problems[index] = f"is {quote_text(texts[index])}, {cause}" if texts[index] else "is empty"
+    return minutes, problems
 
 
 def usual_step(instants: Floats) -> float:
@@ -130,14 +199,17 @@ def usual_step(instants: Floats) -> float:
     return float(values[counts.argmax()]) if len(values) else 0.0
 
 
-def choose_date_order(day_first: Floats, month_first: Floats, near: float) -> Floats | None:
-    """Return the order that reads more dates, spans fewer days, or includes the day ``near``."""
+def choose_date_order(
+    day_first: Floats, month_first: Floats, period: tuple[float, float]
+) -> Floats | None:
+    """Return the order that reads more dates, spans fewer days, or has more in the period."""
     if np.array_equal(day_first, month_first, equal_nan=True):
         return day_first
 
-    def rank(walls: Floats) -> tuple[int, float, bool]:
+    def rank(walls: Floats) -> tuple[int, float, int]:
         days = walls[~np.isnan(walls)] // DAY
-        return len(days), -float(np.ptp(days)) if len(days) else 0.0, near // DAY in days
+        inside = np.count_nonzero((days >= period[0] // DAY) & (days <= period[1] // DAY))
+        return len(days), -float(np.ptp(days)) if len(days) else 0.0, int(inside)
 
     if rank(day_first) == rank(month_first):
         return None
@@ -167,6 +239,8 @@ class Axis:
         ``start`` or ``end``: the edge of its interval that a row's time marks.
     zone
         The zone in which the days of the file begin.
+    stated_lengths
+        The length of each row if the table has its start and its end; otherwise NaN.
     """
 
     rows: Integers = field(repr=False)
@@ -174,3 +248,23 @@ class Axis:
     step: float
     edge: str
     zone: tzinfo
+    stated_lengths: Floats = field(repr=False)
+
+    @property
+    def is_even(self) -> bool:
+        """Whether every row follows the one before it by the usual step."""
+        return bool((np.diff(self.instants) == self.step).all())
+
+    def lengths(self) -> Floats:
+        """Return how long each row lasts: until its stated end, the next row, or a gap."""
+        instants = self.instants
+        if self.is_even:
+            return np.full(len(instants), self.step)
+        if self.edge == "end":
+            return durations(-instants[::-1])[::-1]
+        return self.with_stated_lengths(durations(instants))
+
+    def with_stated_lengths(self, lengths: Floats) -> Floats:
+        """Prefer the stated lengths, but not an end such as 00:14 for a quarter of an hour."""
+        stated = np.minimum(self.stated_lengths, np.diff(self.instants, append=np.inf))
+        return np.where((stated > 0) & (np.abs(stated - lengths) > 1), stated, lengths)

@@ -18,7 +18,7 @@ class Layout:
     signature
         A pattern that is found in the first rows, whose cells are joined by semicolons.
     shape
-        The name of a function in :data:`~veilgrid.scenario.meters.shapes.SHAPES`.
+        The name of a function in :data:`~veilgrid.scenario.series.shapes.SHAPES`.
     times
         ``start`` or ``end``: the edge of its interval that a time marks.
     unit, zone
@@ -114,7 +114,7 @@ LAYOUTS: Final = (
     ),
     Layout(
         name="Shelly EM",
-        signature=r"^Date/time UTC;Active energy Wh",
+        signature=r"^Date/time UTC;Active energy k?Wh",
         columns=(("^Active energy", "import"), ("^Returned energy", "export")),
     ),
     Layout(

@@ -9,13 +9,13 @@ This module is the table of words. A word only proposes a role, and :mod:`meanin
 """
 
 import re
+import unicodedata
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import Final
 
-from veilgrid.scenario.downloads import headers
-from veilgrid.scenario.downloads.time_columns import split_words
-from veilgrid.scenario.meters.layouts import Layout
+from veilgrid.scenario.series.layouts import Layout
+from veilgrid.scenario.series.time_columns import split_words
 from veilgrid.tables.encoding import normalise_text
 from veilgrid.tables.units import unit_of, unit_symbol
 
@@ -90,10 +90,15 @@ _OTHER_COMMODITY: Final = re.compile(
     r"discharged?|battery"
 )
 IDENTIFIER: Final = re.compile(
-    rf"{headers.IDENTIFIER.pattern}|\b(z(ä|ae)hl\w*|metering ?point\w*|meternummer|cups|cpe|prm|"
-    r"pod|nmi|contador|anlage\w*|kunde\w*|mitglied|teilnehmer|account|contract|serial|tenant|"
-    r"flat)\b"
+    r"\b(meter|member|bus|site|name|device|customer|household|ean|id|mpan|path|z(ä|ae)hl\w*|"
+    r"metering ?point\w*|meternummer|cups|cpe|prm|pod|nmi|contador|anlage\w*|kunde\w*|mitglied|"
+    r"teilnehmer|account|contract|serial|tenant|flat)\b"
 )
+UNIT_COLUMN: Final = re.compile(r"units?|eenheid|(mess)?einheit|unité|uom|unit of measure\w*")
+NO_CONSUMPTION: Final = re.compile(
+    r"geen verbruik|no consumption|pas de consommation|kein verbrauch", re.IGNORECASE
+)
+"""The status of a row whose empty value means zero."""
 SERIAL_NUMBER: Final = re.compile(r"meter|zähler(nummer)?|contador|serial.*")
 PERSON: Final = re.compile(r"\b(member|bus|site|name|customer|household|mitglied|teilnehmer)\b")
 QUALITY: Final = re.compile(r"status|qualit|ersatzwert|validat|estado|^messwert |geschat|estimat")
@@ -175,6 +180,19 @@ def meter_unit(text: str) -> str:
     """Return the symbol of a unit of active energy or power; empty for any other text."""
     unit = None if text.casefold().endswith("p") else unit_of(text.strip("[]()"))
     return unit_symbol(unit) if unit and unit.kind in ("energy", "power") else ""
+
+
+def series_unit(header: str) -> str:
+    """Return the unit of power, energy or price that a header contains anywhere, if any."""
+    header = unicodedata.normalize("NFKC", header)
+    bracketed = re.findall(r"[\[(]([^\])]*)[\])]", header)
+    spaced = re.sub(r"[\s_]*/[\s_]*|[\s_]per[\s_]", "/", header)
+    words = [re.sub(r"^\w{4,}/(?=[kM]?Wh?$)", "", w) for w in re.split(r"[\s_.,()\[\]]+", spaced)]
+    for text in (*bracketed, *words):
+        unit = unit_of(text)
+        if unit and unit.kind in ("power", "energy", "price", "reactive", "reactive energy"):
+            return str(text)
+    return ""
 
 
 def unit_within(text: str) -> str:

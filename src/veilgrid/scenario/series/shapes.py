@@ -5,17 +5,23 @@ import re
 import zipfile
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from itertools import pairwise
 from math import isnan
+from operator import itemgetter
 from typing import Final
+
+import numpy as np
+from numpy.typing import NDArray
 
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.discovery import InputFile
-from veilgrid.scenario.downloads.time_columns import TIME_ALIASES, TIME_COLUMNS, is_time
-from veilgrid.scenario.meters.labels import Label, meter_unit, parse_label
-from veilgrid.scenario.meters.layouts import UNSUPPORTED, Layout, find_layout
+from veilgrid.scenario.series.labels import Label, meter_unit, parse_label, series_unit
+from veilgrid.scenario.series.layouts import UNSUPPORTED, Layout, find_layout
+from veilgrid.scenario.series.time_columns import TIME_ALIASES, TIME_COLUMNS, is_time
 from veilgrid.tables.cells import HEADER_SEARCH_ROWS, NumberedRow, Sheet, decompress
-from veilgrid.tables.diagnostics import Diagnostics, format_names
+from veilgrid.tables.diagnostics import Diagnostics, format_names, quote_text, suggest_name
+from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.reader import HeaderMatcher, TableSchema, parse_quantity, read_sheet
 from veilgrid.tables.units import unit_of
 from veilgrid.tables.workbook import is_legacy_workbook, is_workbook, read_sheets
@@ -40,6 +46,8 @@ class Grid:
         The row of units, or empty.
     labels
         The meaning of columns whose header alone does not give it, by position.
+    has_header
+        False if the file has none and its columns are unclear, so that ``header`` numbers them.
     """
 
     file: str
@@ -51,34 +59,113 @@ class Grid:
     titles: list[NumberedRow] = field(default_factory=list)
     units: Sequence[str] = ()
     labels: dict[int, Label] = field(default_factory=dict)
+    has_header: bool = True
+
+    @cached_property
+    def ragged(self) -> list[int]:
+        """The indices of the rows that have more or fewer cells than the header."""
+        width = len(self.header)
+        return [index for index, (_, cells) in enumerate(self.rows) if len(cells) != width]
+
+    @cached_property
+    def columns(self) -> list[list[str]]:
+        """The cells of each column. A row that is too short has empty ones."""
+        width = len(self.header)
+        rows = [cells for _, cells in self.rows]
+        for index in self.ragged:
+            rows[index] = [*rows[index], *[""] * width][:width]
+        return [list(map(itemgetter(position), rows)) for position in range(width)]
+
+    @cached_property
+    def lines(self) -> NDArray[np.int32]:
+        """The number of each row in the file."""
+        return np.fromiter(map(itemgetter(0), self.rows), np.int32, len(self.rows))
+
+    def full_header(self, position: int) -> str:
+        """Return the header of a column, followed by its entry in the row of units."""
+        unit = "".join(self.units[position : position + 1]).strip("[]()-")
+        return f"{self.header[position]} ({unit})" if unit else self.header[position]
+
+    def find_column(self, name: str) -> int | None:
+        """Return the position of the only column whose header is ``name`` or begins with it."""
+        key = fold_name(name)
+        tests = (
+            lambda header: header == name,
+            lambda header: fold_name(header) == key,
+            lambda header: bool(key) and fold_name(header).startswith(key),
+        )
+        for test in tests:
+            matching = [position for position, header in enumerate(self.header) if test(header)]
+            if len(matching) == 1:
+                return matching[0]
+        numbered = re.fullmatch(r"column ([1-9]\d{0,5})", name)
+        return int(numbered[1]) - 1 if numbered and int(numbered[1]) <= len(self.header) else None
+
+    def require_column(self, name: str, key: str) -> int:
+        """Return the position of the column that a setting names, or raise an `InputError`."""
+        position = self.find_column(name)
+        if position is None:
+            problem = f"has no single column {quote_text(name)}, which the setting {key} names"
+            advice = suggest_name(name, self.header) or f"it has {format_names(self.header)}"
+            raise InputError([Finding(f"{self.file} row {self.header_line}", problem, advice)])
+        return position
 
     def location(self, position: int, line: int = 0) -> str:
         """Name a cell, by default that of the header."""
         return f"{self.file} row {line or self.header_line}, column {self.header[position]}"
 
 
-def read_grids(file: InputFile, diagnostics: Diagnostics) -> list[Grid]:
-    """Return the tables of readings in a file.
+def read_grids(
+    file: InputFile, diagnostics: Diagnostics, matcher: HeaderMatcher = _MATCHER
+) -> list[Grid]:
+    """Return the tables of time series in a file.
+
+    The header is the row that names series of the ``matcher``, or else the one above the times.
 
     Raises
     ------
     InputError
         If the file is in a format that is not supported, or holds no such table.
     """
-    sheet = _choose_sheet(file.name, _read_sheets(file, diagnostics), diagnostics)
+    sheet = _choose_sheet(file.name, _read_sheets(file, matcher, diagnostics), matcher, diagnostics)
     layout = _layout_of(sheet)
-    return SHAPES[layout.shape](file.name, sheet, layout, diagnostics)
+    if layout.shape != "table" or (index := _named_header(sheet, matcher)) is None:
+        return SHAPES[layout.shape](file.name, sheet, layout, diagnostics)
+    (line, header), *rows = sheet.rows[index:]
+    has_units = bool(rows) and (
+        bool(matcher.units_below(header, rows[0][1])) or _is_units_row(rows[0][1], header)
+    )
+    grid = Grid(
+        file=file.name,
+        layout=layout,
+        separator=sheet.separator,
+        header=header,
+        header_line=line,
+        rows=rows[has_units:],
+        titles=sheet.rows[:index],
+        units=rows[0][1] if has_units else (),
+    )
+    return [grid]
 
 
-def _read_sheets(file: InputFile, diagnostics: Diagnostics) -> list[Sheet]:
+def _named_header(sheet: Sheet, matcher: HeaderMatcher) -> int | None:
+    """Return the index of the row that names series. In long form, rows of data name them too."""
+    index = matcher.find_header_row(sheet.rows)[0]
+    cells = sheet.rows[index][1]
+    return index if any(map(matcher.names_series, cells)) and not any(map(is_time, cells)) else None
+
+
+def _read_sheets(file: InputFile, matcher: HeaderMatcher, diagnostics: Diagnostics) -> list[Sheet]:
+    if file.sheet:
+        return [file.sheet]
     own = Diagnostics()
     data = decompress(file.name, file.data, own)
     sheets: list[Sheet] = []
     if data is not None:
-        reject_unsupported(file.name, data)
+        _reject_unsupported(file.name, data)
         if is_workbook(data) or is_legacy_workbook(data):
             sheets = read_sheets(file.name, data, own)
-        elif sheet := read_sheet(file.name, data, _MATCHER, own, allows_json=True):
+        elif sheet := read_sheet(file.name, data, matcher, own, allows_json=True):
             sheets = [sheet]
     if own.errors or not sheets:
         raise InputError(own.errors or [Finding(file.name, "is empty")])
@@ -86,7 +173,7 @@ def _read_sheets(file: InputFile, diagnostics: Diagnostics) -> list[Sheet]:
     return sheets
 
 
-def reject_unsupported(file: str, data: bytes) -> None:
+def _reject_unsupported(file: str, data: bytes) -> None:
     """Raise an :class:`InputError` that names the format if it is XML, EDIFACT or an archive."""
     advice = "download the readings as CSV or as a workbook; remove this file from their folder"
     if is_workbook(data) and zipfile.is_zipfile(stream := io.BytesIO(data)):
@@ -109,14 +196,19 @@ def _layout_of(sheet: Sheet) -> Layout:
     return find_layout("\n".join(";".join(cells[:20]).rstrip(";") for _, cells in rows))
 
 
-def _choose_sheet(file: str, sheets: list[Sheet], diagnostics: Diagnostics) -> Sheet:
-    """Return the first sheet of a known layout, or else the only one with times."""
+def _choose_sheet(
+    file: str, sheets: list[Sheet], matcher: HeaderMatcher, diagnostics: Diagnostics
+) -> Sheet:
+    """Return the first sheet of a known layout, or else the only one with series or times."""
     if len(sheets) == 1:
         return sheets[0]
     stacked = [sheet for sheet in sheets if _layout_of(sheet).shape == "stacked header"]
     dated = [sheet for sheet in sheets if _first_data_row(sheet.rows) is not None]
     longest = max((len(sheet.rows) for sheet in dated), default=0)
-    candidates = stacked[:1] or [sheet for sheet in dated if 20 * len(sheet.rows) > longest]
+    named = [sheet for sheet in sheets if _named_header(sheet, matcher) is not None]
+    scores = [matcher.find_header_row(sheet.rows)[1] for sheet in named]
+    named = [sheet for sheet, score in zip(named, scores, strict=True) if score == max(scores)]
+    candidates = stacked[:1] or named or [s for s in dated if 20 * len(s.rows) > longest]
     if len(candidates) > 1:
         names = format_names(sheet.name for sheet in candidates)
         advice = "save each sheet that is needed as a file of its own"
@@ -168,12 +260,16 @@ def _names_time(row: NumberedRow) -> bool:
     return any(_MATCHER.find_header_row([row])[1])
 
 
-def _is_units_row(cells: Sequence[str]) -> bool:
+def _is_units_row(cells: Sequence[str], above: Sequence[str]) -> bool:
+    """Return whether a row has the units of the header above it, and nothing under its times."""
     texts = [cell.strip("[]()") for cell in cells[1:] if cell not in ("", "-")]
-    is_unit = [unit_of(text) is not None for text in texts]
     if not texts:
         return "-" in cells[1:]
-    return any(map(meter_unit, texts)) and 2 * sum(is_unit) > len(texts)
+    if not cells[0] and len(above) == len(cells) and all(above) and not _has_number(cells):
+        return all(map(series_unit, texts))
+    units = [text for text in texts if unit_of(text)]
+    has_header = sum(map(bool, above)) >= len(cells) and any(series_unit(t) == t for t in units)
+    return (has_header or any(map(meter_unit, units))) and 2 * len(units) > len(texts)
 
 
 def _table(file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics) -> list[Grid]:
@@ -181,15 +277,21 @@ def _table(file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics) ->
     rows = sheet.rows
     first = _first_data_row(rows)
     if first is None:
-        index = _MATCHER.find_header_row(rows)[0]
-        first = index + 1 + (index + 1 < len(rows) and _is_units_row(rows[index + 1][1]))
-    if first == 0 and (header := _implied_header([cells for _, cells in rows[:30]])):
-        diagnostics.add_warning(file, f"has no header, and is read as {', '.join(header)}")
-        rows, first = [(rows[0][0], header), *rows], 1
+        first = _MATCHER.find_header_row(rows)[0] + 1
+        first += first < len(rows) and _is_units_row(rows[first][1], rows[first - 1][1])
+    has_header = True
     if first == 0:
-        advice = "add a first row such as time,import [kWh]"
-        raise InputError([Finding(f"{file} row {rows[0][0]}", "is not a header", advice)])
-    has_units = first > 1 and _is_units_row(rows[first - 1][1]) and not _names_time(rows[first - 1])
+        if header := _implied_header([cells for _, cells in rows[:30]]):
+            diagnostics.add_warning(file, f"has no header, and is read as {', '.join(header)}")
+        else:
+            header = [f"column {number + 1}" for number in range(len(rows[0][1]))]
+            has_header = False
+        rows, first = [(rows[0][0], header), *rows], 1
+    has_units = (
+        first > 1
+        and _is_units_row(rows[first - 1][1], rows[first - 2][1])
+        and not _names_time(rows[first - 1])
+    )
     above = range(first - has_units)
     wide = [index for index in above if any(rows[index][1][1:])]
     index = max([i for i in wide if not rows[i][1][0].startswith("#")] or wide or above)
@@ -204,6 +306,7 @@ def _table(file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics) ->
         rows=rows[first:],
         titles=[rows[i] for i in above if i != index and i < first],
         units=rows[first - 1][1] if has_units else (),
+        has_header=has_header,
     )
     return [_unfold_days(_stack_blocks(grid), diagnostics)]
 
@@ -255,7 +358,7 @@ def _unfold_days(grid: Grid, diagnostics: Diagnostics) -> Grid:
         is_day = list(map(int, times.values())) in [
             [*range(a, b)] for a, b in ((0, 24), (1, 25), (1, 26))
         ]
-        if has_clock or not is_day:
+        if has_clock or not is_day or not any(map(is_time, grid.rows[0][1] if grid.rows else ())):
             return grid
     keys = list(range(min(times)))
     for line, cells in grid.rows:

@@ -1,10 +1,10 @@
 """Read the time columns of a table, and put the rows of each series in the order of time."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
-from functools import cached_property
+from enum import Enum, auto
 from typing import Final, NoReturn
 
 import numpy as np
@@ -13,14 +13,16 @@ from numpy.typing import NDArray
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats, Integers
-from veilgrid.scenario.downloads import time_columns
-from veilgrid.scenario.meters.labels import METERING_POINT
-from veilgrid.scenario.meters.layouts import ZONE_OF_METERING_POINT
-from veilgrid.scenario.meters.model import MeterOptions, Unclear
-from veilgrid.scenario.meters.settings import FileSettings, advise
-from veilgrid.scenario.meters.shapes import Grid
-from veilgrid.scenario.meters.times import (
+from veilgrid.scenario.series import time_columns
+from veilgrid.scenario.series.labels import METERING_POINT
+from veilgrid.scenario.series.layouts import ZONE_OF_METERING_POINT
+from veilgrid.scenario.series.resampling import first_instant
+from veilgrid.scenario.series.settings import TableSettings, Unclear
+from veilgrid.scenario.series.shapes import Grid
+from veilgrid.scenario.series.time_columns import NUMBERED_ROW_MINUTES, TimeColumns
+from veilgrid.scenario.series.times import (
     DAY,
+    TIME_ADVICE,
     Axis,
     Fault,
     TimeParser,
@@ -29,80 +31,83 @@ from veilgrid.scenario.meters.times import (
     is_midnight,
     localise,
     moment_of,
+    on_first_day,
     period_numbers,
     usual_step,
+    wall_period,
     wall_time,
 )
-from veilgrid.scenario.resample import NUMBERED_ROW_MINUTES
 from veilgrid.scenario.time_axis import DST_ZONES
 from veilgrid.tables.diagnostics import Diagnostics, format_more_rows, format_names, quote_text
-from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.reader import TOTALS_LABEL, parse_quantity
 
 ZONE_ADVICE: Final = "if the clocks change in it, name the time zone with --zone"
-EMPTY_ROW_ADVICE: Final = "; a row with a time and empty cells is estimated"
 _ONE_ROW_ADVICE: Final = "give every interval exactly one row"
+_UNREADABLE_SHARE_MAX: Final = 0.1
 _DEFAULT_STEP: Final = 15.0
 _RANGE: Final = re.compile(r"\d\d:\d\d(:\d\d)? ?(-|–|to|bis) ?\d.*\d:\d\d|:\d\d[-–]\d\d?:\d\d-")
 
 
-@dataclass(frozen=True, slots=True)
-class Survey:
-    """What a question shows of a file: its header, and cells and the role of each series."""
+class TimeForm(Enum):
+    """How a table says when a row applies."""
 
-    header: Sequence[str]
-    is_table: bool = False
-    samples: dict[str, list[str]] = field(default_factory=dict)
-    roles: dict[str, str] = field(default_factory=dict)
+    DATED = auto()
+    TIME_OF_DAY = auto()
+    NUMBERED = auto()
+    """The rows have the numbers of the horizon's intervals, or of shorter or longer ones."""
+    IN_ORDER = auto()
+    """The table has no time column."""
 
 
 @dataclass(kw_only=True)
-class Context:
-    """What the reading of all files shares.
+class TimeContext:
+    """What the times of all files share.
 
     Attributes
     ----------
     zone
         The local time zone, if the options or the horizon give it.
+    horizon, first_day
+        The period, or its first day, if the caller knows it. It dates rows that have no date.
+    is_period_open
+        True if the period will be that of the files, so that ``horizon`` says nothing about them.
     faults
         The errors that matter only within the period.
     offsets
         Samples of the offsets from UTC that the files state, by instant.
     file_zones
         By file, the zone of its times; ``None`` if nothing relates them to UTC.
-    is_folder
-        True if the files are those of a folder, or several.
     stated_zones
         The local time zones that layouts and metering points imply.
-    headers
-        By file, its header, and a few cells of each series of numbers.
     is_zone_inferred
         True if a file's zone is only one that has the same clock changes.
     """
 
-    options: MeterOptions
     diagnostics: Diagnostics
     zone: tzinfo | None = None
     horizon: Horizon | None = None
     first_day: date | None = None
+    is_period_open: bool = False
     parser: TimeParser = field(default_factory=TimeParser)
     faults: list[Fault] = field(default_factory=list)
     offsets: dict[float, float] = field(default_factory=dict)
     file_zones: dict[str, tzinfo | None] = field(default_factory=dict)
     is_zone_inferred: bool = False
-    is_folder: bool = False
     stated_zones: set[tzinfo] = field(default_factory=set)
-    headers: dict[str, Survey] = field(default_factory=dict)
 
-    @cached_property
-    def known_names(self) -> dict[str, str]:
-        """The names that the user has listed, by their folded spelling."""
-        return {fold_name(name): name for name in self.options.names}
 
-    @property
-    def minutes_max(self) -> int:
-        """The length of the longest readings that are accepted."""
-        return max(self.options.minutes_max, self.horizon.interval_minutes if self.horizon else 0)
+def find_time_columns(
+    grid: Grid, settings: TableSettings, reserved: Collection[int]
+) -> TimeColumns:
+    """Return the time columns that the settings name, or find them beside the ``reserved`` ones."""
+    configured = {
+        role: grid.require_column(name, role)
+        for role, name in (("date", settings.date), ("time", settings.time), ("end", settings.end))
+        if name
+    }
+    rows = grid.rows
+    sample = [*rows[:30], *rows[30 :: len(rows) // 30 + 1]]
+    return time_columns.find_time_columns(grid.header, sample, reserved, configured)
 
 
 def zone_of_offsets(offsets: Mapping[float, float]) -> tzinfo:
@@ -126,61 +131,85 @@ class RowTimes:
         The rows that have a time and are not totals.
     clock
         The wall time of each row.
+    zone
+        The zone of these times; ``None`` if nothing relates them to UTC.
+    edge
+        ``start`` or ``end`` if the settings, the layout or the header say what the times mark.
+    is_order_guessed
+        True if all dates are valid with the day first and with the month first, and differ.
     """
 
     def __init__(
-        self, grid: Grid, columns: Sequence[Sequence[str]], settings: FileSettings, context: Context
+        self, grid: Grid, found: TimeColumns, settings: TableSettings, context: TimeContext
     ) -> None:
-        self._grid, self._columns, self._context = grid, columns, context
+        self._grid, self._columns, self._context = grid, grid.columns, context
         self._settings = settings
-        sample = [*grid.rows[:30], *grid.rows[30 :: len(grid.rows) // 30 + 1]]
-        reserved = {
-            position
-            for position, label in enumerate(grid.header)
-            if position in grid.labels
-            or label in settings.ignore
-            or label in settings.columns
-            or (label in context.options.names and not time_columns.is_time(columns[position][0]))
-        }
-        found = time_columns.find_time_columns(grid.header, sample, reserved, {})
         self._roles = dict(found.positions)
         self.positions = {*found.positions.values()} | {
             position
             for position in found.redundant
-            if "time" not in self._roles or not _holds_energy(columns[position])
+            if "time" not in self._roles or not _holds_energy(grid.columns[position])
         }
         role = next((r for r in ("time", "end", "date", "interval") if r in self._roles), "")
         self._position = self._roles.get(role, 0)
         self._elapsed: Floats | None = None
         self._has_date_column = role != "date" and "date" in self._roles
         self._offsets = np.full(len(grid.rows), np.nan)
+        self.form = TimeForm.DATED
+        self.is_order_guessed = False
+        self.zone = self._stated_zone()
         self._walls = self._read_walls(role)
-        is_range = any(map(_RANGE.search, columns[self._position][:3]))
+        is_range = any(map(_RANGE.search, grid.columns[self._position][:3]))
         is_start = found.has_start_times or is_range or self._elapsed is not None
         stated = "end" if role == "end" else "start" if is_start else ""
-        self._edge = settings.times or grid.layout.times or stated
+        self.edge = settings.times or grid.layout.times or stated
         self.is_dated = ~np.isnan(self._walls)
-        self._report_undated()
-        self._drop_totals(found.redundant | {self._roles.get("end", self._position)})
-        self._zone = self._find_zone(settings)
+        unreadable = self._skip_notes()
+        if not self.is_dated.any():
+            self._reject(unreadable or [0])
+        self._stated_lengths = np.full(len(grid.rows), np.nan)
+        self._read_ends(found.redundant | {self._roles.get("end", self._position)})
+        self.zone = self._find_zone()
         self.clock = self._walls if self._elapsed is None else self._walls + self._elapsed
-        if self._elapsed is None:
-            _check_step(grid.file, usual_step(self._walls[self.is_dated]), context)
+        if unreadable:
+            self._report_unreadable(unreadable)
 
-    def _reject(self, row: int, problem: str, advice: str) -> NoReturn:
-        where = self._grid.location(self._position, self._grid.rows[row][0])
-        text = quote_text(self._columns[self._position][row])
-        raise InputError([Finding(where, f"is {text}{problem}", advice)])
+    @property
+    def has_offsets(self) -> bool:
+        """Whether any time states its offset from UTC."""
+        return not np.isnan(self._offsets).all()
+
+    def location(self, row: int | None = None) -> str:
+        """Name the time column, or the cell of a row, for a message."""
+        return self._grid.location(self._position, 0 if row is None else self._grid.rows[row][0])
+
+    def _describe_unreadable(self, row: int, more: str = "") -> Finding:
+        position = self._position
+        if self._has_date_column and not time_columns.is_time(
+            self._columns[self._roles["date"]][row]
+        ):
+            position = self._roles["date"]
+        where = self._grid.location(position, self._grid.rows[row][0])
+        text = quote_text(self._columns[position][row])
+        if self.form is TimeForm.NUMBERED:
+            return Finding(where, f"is {text}, must be 0, 1, 2 ...{more}")
+        return Finding(where, f"is {text}, but a date and a time are needed{more}", TIME_ADVICE)
+
+    def _reject(self, rows: Sequence[int]) -> NoReturn:
+        raise InputError([self._describe_unreadable(rows[0], format_more_rows(len(rows) - 1))])
 
     def _read_walls(self, role: str) -> Floats:
         context, cells = self._context, self._columns[self._position]
-        first = context.horizon.local_time(0) if context.horizon else None
-        if first is None and context.first_day:
-            first = datetime.combine(context.first_day, time())
-        start = wall_time(first) if first else np.nan
+        period = np.nan, np.nan
+        if context.horizon:
+            period = wall_period(time_columns.in_time_zone(context.horizon, self.zone))
+        elif context.first_day:
+            period = (wall_time(datetime.combine(context.first_day, time())),) * 2
         if not role or (role == "interval" and not time_columns.is_time(cells[0])):
-            return self._numbered_intervals(cells if role else None, start)
-        walls, self._offsets = self._parse(self._position, start)
+            self.form = TimeForm.NUMBERED if role else TimeForm.IN_ORDER
+            self._elapsed = self._numbered_intervals(cells)
+            return np.asarray(period[0] + 0 * self._elapsed)
+        walls, self._offsets = self._parse(self._position, period)
         if role == "date" and "interval" in self._roles:
             numbers = period_numbers(self._columns[self._roles["interval"]])
             per_day = np.nanmax(numbers, initial=1.0)
@@ -188,52 +217,66 @@ class RowTimes:
             self._elapsed = (numbers - np.nanmin(numbers, initial=1.0)) * length
             return np.asarray(walls + 0 * numbers)
         if self._has_date_column:
-            days = self._parse(self._roles["date"], start)[0] // DAY * DAY
+            days = self._parse(self._roles["date"], period)[0] // DAY * DAY
             return np.asarray(np.where(walls <= DAY, days + walls, np.nan))
         if np.nanmax(walls, initial=-1.0) > DAY or np.isnan(walls).all():
             return np.where(walls > DAY, walls, np.nan)
-        if first is None:
-            advice = "write it as 2026-06-01T00:15+02:00, or date a single day with --from"
-            self._reject(0, ", but a date and a time are needed", advice)
-        rollovers = np.cumsum(np.diff(walls, prepend=walls[0]) < -DAY / 2)
-        return np.asarray(start // DAY * DAY + walls + DAY * rollovers)
+        if np.isnan(period[0]):
+            problem = self._describe_unreadable(0).problem
+            advice = f"{TIME_ADVICE}, or date a single day with --from"
+            raise InputError([Finding(self.location(0), problem, advice)])
+        self.form = TimeForm.TIME_OF_DAY
+        return on_first_day(walls, period[0])
 
-    def _parse(self, position: int, near: float) -> tuple[Floats, Floats]:
+    def _parse(self, position: int, period: tuple[float, float]) -> tuple[Floats, Floats]:
         day_first, month_first, offsets = self._context.parser.parse(self._columns[position])
-        stated = {"day first": day_first, "month first": month_first}.get(self._settings.dates)
-        walls = choose_date_order(day_first, month_first, near) if stated is None else stated
+        if self._settings.dates:
+            return day_first if self._settings.dates == "day first" else month_first, offsets
+        walls = choose_date_order(day_first, month_first, period)
         if walls is None:
-            file, text = self._grid.file, quote_text(self._columns[position][0])
+            text = quote_text(self._columns[position][0])
             where = self._grid.location(position, self._grid.rows[0][0])
             problem = f"is {text}; it is not clear whether the day or the month is first"
-            advice = "write dates as 2026-06-01, or " + advise(file, 'dates = "month first"')
-            raise InputError([Unclear(where, problem, advice, file, {"dates": "day first"})])
+            remedy = "write dates as 2026-06-01"
+            error = self._settings.unclear(
+                self._grid.file, where, problem, remedy, dates="day first"
+            )
+            raise InputError([error])
+        is_both = np.array_equal(np.isnan(day_first), np.isnan(month_first))
+        self.is_order_guessed |= is_both and not np.array_equal(day_first, month_first, True)
         return walls, offsets
 
-    def _numbered_intervals(self, cells: Sequence[str] | None, start: float) -> Floats:
-        """Date rows that are numbered, or only in order, by the given horizon."""
-        horizon, count = self._context.horizon, len(self._grid.rows)
-        if horizon is None or (cells is None and count != horizon.interval_count):
-            advice = "name it time, and fill it with times such as 2026-06-01T00:15+02:00"
-            raise InputError([Finding(self._grid.file, "has no time column", advice)])
-        if cells is None:
-            problem = "has no time column: it has one row for each interval, in order"
-            self._context.diagnostics.add_warning(self._grid.file, problem)
-        numbers = np.arange(count) * 1.0 if cells is None else period_numbers(cells)
-        length = float(horizon.interval_minutes)
-        is_whole = np.array_equal(np.sort(numbers) - numbers.min(), np.arange(count))
-        if (
-            is_whole
-            and numbers.min() <= 1
-            and horizon.minutes / count in (length, *NUMBERED_ROW_MINUTES)
-        ):
-            numbers, length = numbers - numbers.min(), horizon.minutes / count
-        self._elapsed = numbers * length
-        return np.asarray(start + 0 * numbers)
+    def _numbered_intervals(self, cells: Sequence[str]) -> Floats:
+        """Return the minutes from the start of the horizon to rows that have no time.
 
-    def _report_undated(self) -> None:
-        """Skip totals and notes. Any other row without a readable time is an error."""
-        grid, invalid = self._grid, []
+        If the rows are numbered without a gap, their count determines their length.
+        """
+        horizon, file = self._context.horizon, self._grid.file
+        is_in_order = self.form is TimeForm.IN_ORDER
+        if horizon is None or (is_in_order and len(cells) not in (1, horizon.interval_count)):
+            remedy = "add a column time with times such as 2026-06-01T00:15+02:00"
+            advice = f"""{remedy}, or {self._settings.advise(file, 'time = "COLUMN"')}"""
+            raise InputError([Unclear(file, "has no time column", advice, remedy=remedy)])
+        length = float(horizon.interval_minutes)
+        if is_in_order:
+            rule = "has one row for each interval, in order"
+            if len(cells) == 1:
+                rule = "applies to all intervals"
+            self._context.diagnostics.add_warning(file, f"has no time column: it {rule}")
+            return length * np.arange(len(cells), dtype=np.float64)
+        numbers = period_numbers(cells)
+        known = numbers[~np.isnan(numbers)]
+        if len(known) and horizon.minutes / len(known) in (length, *NUMBERED_ROW_MINUTES):
+            if np.array_equal(known - 1, np.arange(len(known))):
+                self._context.diagnostics.add_warning(self.location(), "is counted from 1")
+                return (numbers - 1) * (horizon.minutes / len(known))
+            if np.array_equal(np.sort(known), np.arange(len(known))):
+                return numbers * (horizon.minutes / len(known))
+        return numbers * length
+
+    def _skip_notes(self) -> list[int]:
+        """Report totals and notes, and return the other rows without a readable time."""
+        grid, unreadable = self._grid, []
         for row in np.flatnonzero(~self.is_dated).tolist():
             line, cells = grid.rows[row]
             numbers = [parse_quantity(cell)[0] for cell in self._other_cells(row)]
@@ -248,26 +291,43 @@ class RowTimes:
                     f"is not read because it holds no reading: {quote_text(max(cells, key=len))}"
                 )
             else:
-                invalid.append(row)
+                unreadable.append(row)
                 continue
             self._context.diagnostics.add_warning(f"{grid.file} row {line}", problem)
-        if invalid or not self.is_dated.any():
-            problem = f", but a date and a time are needed{format_more_rows(len(invalid) - 1)}"
-            row = invalid[0] if invalid else 0
-            if self._has_date_column and not time_columns.is_time(
-                self._columns[self._roles["date"]][row]
-            ):
-                self._position = self._roles["date"]
-            self._reject(row, problem, "write it as 2026-06-01T00:15+02:00")
+        return unreadable
 
-    def _drop_totals(self, positions: frozenset[int]) -> None:
-        """Leave out rows that state a day or more among much shorter ones."""
+    def _report_unreadable(self, rows: Sequence[int]) -> None:
+        """Reject rows without a time, unless their neighbours show that the period needs none."""
+        dated = np.flatnonzero(self.is_dated)
+        is_rare = len(rows) <= _UNREADABLE_SHARE_MAX * len(self.is_dated)
+        if not (self._context.horizon and self.form is TimeForm.DATED and is_rare):
+            self._reject(rows)
+        instants = self._instants(dated)[0]
+        step = usual_step(instants)
+        beyond = np.inf if instants[-1] >= instants[0] else -np.inf
+        neighbours = np.concatenate([[-beyond], instants, [beyond]])
+        for row, index in zip(rows[:1000], np.searchsorted(dated, rows), strict=False):
+            error = self._describe_unreadable(row)
+            low, high = np.sort(neighbours[index : index + 2])
+            if high - low != step or self.repeats(dated):
+                shift = step * (self.edge == "end")
+                begin = min(low + step, high) - shift
+                fault = Fault(begin, error.where, error.problem, error.advice, high - shift)
+                self._context.faults.append(fault)
+            self._context.diagnostics.add_warning(
+                error.where, f"{error.problem}, so the row is not read"
+            )
+
+    def _read_ends(self, positions: frozenset[int]) -> None:
+        """Note the stated lengths, and leave out rows of a day or more among much shorter ones."""
         for position in sorted(positions - {self._position}):
             cells = self._columns[position]
             if self._has_date_column or not re.search(r"\d{4}.*\d[:.]\d", cells[0]):
                 continue
-            ends = choose_date_order(*self._context.parser.parse(cells)[:2], np.nan)
+            ends = choose_date_order(*self._context.parser.parse(cells)[:2], (np.nan, np.nan))
             lengths = (self._walls if ends is None else ends) - self._walls
+            if position == self._roles.get("end"):
+                self._stated_lengths = lengths
             is_total = lengths >= DAY - 60
             if is_total.any() and 2 * ((lengths > 0) & (lengths <= 60)).sum() > len(lengths):
                 where = f"{self._grid.file} row {self._grid.rows[int(is_total.argmax())][0]}"
@@ -276,16 +336,25 @@ class RowTimes:
                 self._context.diagnostics.add_warning(where, problem + more)
                 self.is_dated &= ~is_total
 
-    def _find_zone(self, settings: FileSettings) -> tzinfo | None:
-        """Return the zone of the times, and note what the file says about the local zone."""
-        grid, context = self._grid, self._context
-        label = " ".join([grid.header[self._position], *grid.units[self._position :][:1]])
+    def _stated_zone(self) -> tzinfo | None:
+        """Return the zone that the settings, the header of a time column or a title name."""
+        grid, settings = self._grid, self._settings
+        if settings.time_zone:
+            return time_columns.parse_zone(settings.time_zone)
+        positions = [self._position, *self._roles.values()] if self._roles else []
+        headers = [grid.full_header(position) for position in positions]
         stated = time_columns.zone_of_file(grid.titles, grid.header, grid.rows)
-        zone = time_columns.parse_zone(settings.time_zone or label) or (stated and stated[0])
-        if zone is None and (name := time_columns.unknown_zone(label)):
+        zone = next(filter(None, map(time_columns.parse_zone, headers)), stated)
+        if zone is None and (name := time_columns.unknown_zone(" ".join(headers))):
             problem = f"names the time zone {name}, which is unknown or ambiguous"
-            advice = advise(grid.file, 'time_zone = "..."')
-            raise InputError([Finding(grid.location(self._position), problem, advice)])
+            advice = settings.advise(grid.file, 'time_zone = "..."')
+            remedy = "name the zone in the header, as in time (Europe/Dublin)"
+            raise InputError([Unclear(self.location(), problem, advice, remedy=remedy)])
+        return zone
+
+    def _find_zone(self) -> tzinfo | None:
+        """Return the zone of the times, and note what the file says about the local zone."""
+        grid, context, zone = self._grid, self._context, self.zone
         rows = np.flatnonzero(self.is_dated & ~np.isnan(self._offsets))
         if len(rows):
             changes = np.flatnonzero(np.diff(self._offsets[rows]))[:20]
@@ -317,15 +386,18 @@ class RowTimes:
         is_blank = sizes <= 0
         if len(rows) > 1 and np.median(np.diff(self._walls[rows])) < 0:
             rows = rows[::-1]
-        if self._zone is None and not is_strict:
+        if self.zone is None and not is_strict:
             self._infer_clock_changes(rows)
         instants, is_skipped = self._instants(rows)
-        if len(instants) > 2 and usual_step(instants) >= 2 and np.median(np.diff(instants)) >= 2:
+        steps = np.diff(np.unique(instants))
+        if len(steps) > 1 and (steps.min() if is_strict else np.median(steps)) >= 2:
             instants = np.round(instants)  # A logger writes its rows a little late.
         for index in np.flatnonzero(is_skipped & ~is_blank[rows])[:1]:
-            advice = advise(self._grid.file, 'a fixed offset such as time_zone = "UTC+1"')
-            problem = f"is a time that daylight saving skips in {self._zone}"
-            offset = self._zone.utcoffset(datetime(2026, 1, 1)) if self._zone else None  # noqa: DTZ001
+            advice = self._settings.advise(
+                self._grid.file, 'a fixed offset such as time_zone = "UTC+1"'
+            )
+            problem = f"is a time that daylight saving skips in {self.zone}"
+            offset = self.zone.utcoffset(datetime(2026, 1, 1)) if self.zone else None  # noqa: DTZ001
             proposal = {"time_zone": str(timezone(offset or timedelta()))}
             self._add_fault(rows[index], instants[index], problem, advice, **proposal)
         order = np.lexsort((is_blank[rows], instants))
@@ -336,15 +408,18 @@ class RowTimes:
         is_checked = is_strict or (is_repeated & (sizes[rows] >= 0)).mean() > 0.25
         for index in np.flatnonzero(is_repeated & (is_checked | ~is_blank[rows]))[:1000]:
             row, other = rows[index], rows[index - 1]
-            if is_strict or not self._zone or self._other_cells(row) != self._other_cells(other):
+            if is_strict or not self.zone or self._other_cells(row) != self._other_cells(other):
                 text, line = self._columns[self._position][row], self._grid.rows[other][0]
                 self._add_fault(row, instants[index], f"{text} is already in row {line}")
         rows, instants = rows[~is_repeated], instants[~is_repeated]
         step = usual_step(instants) or self._single_step()
-        zone = self._context.zone or self._zone or UTC
+        zone = self._context.zone or self.zone or UTC
         self._check_clock_change(rows, instants, step)
-        edge = self._edge or self._detect_edge(instants, step, zone, is_strict=is_strict)
-        return Axis(rows=rows, instants=instants, step=step, edge=edge, zone=zone)
+        edge = self.edge or self._detect_edge(instants, step, zone, is_strict=is_strict)
+        lengths = self._stated_lengths[rows]
+        return Axis(
+            rows=rows, instants=instants, step=step, edge=edge, zone=zone, stated_lengths=lengths
+        )
 
     def _other_cells(self, row: int) -> list[str]:
         return [cell for i, cell in enumerate(self._grid.rows[row][1]) if i not in self.positions]
@@ -356,22 +431,25 @@ class RowTimes:
             return
 
         def count_flaws(zone: tzinfo | None) -> int:
-            self._zone = zone
+            self.zone = zone
             instants, is_skipped = self._instants(rows)
             steps = np.diff(np.sort(instants[~is_skipped]))
             return int(is_skipped.sum() + (steps != usual_step(instants)).sum())
 
         zones = [None, *map(time_columns.parse_zone, DST_ZONES[:4])]
-        self._zone = min(zones, key=count_flaws)
-        if self._zone:
-            problem = f"has clock changes like those of {self._zone}, which is taken as its zone"
+        self.zone = min(zones, key=count_flaws)
+        if self.zone:
+            problem = f"has clock changes like those of {self.zone}, which is taken as its zone"
             advice = "name the time zone with --zone"
             self._context.diagnostics.add_warning(self._grid.file, problem, advice)
-            self._context.file_zones[self._grid.file] = self._zone
+            self._context.file_zones[self._grid.file] = self.zone
             self._context.is_zone_inferred = True
 
     def _instants(self, rows: Integers) -> tuple[Floats, NDArray[np.bool_]]:
-        walls, offsets, zone = self._walls[rows], self._offsets[rows], self._zone or UTC
+        walls, offsets, zone = self._walls[rows], self._offsets[rows], self.zone or UTC
+        if self.form in (TimeForm.NUMBERED, TimeForm.IN_ORDER) and self._context.horizon:
+            start = first_instant(self._context.horizon)
+            return start + (self.clock - self._walls)[rows], np.zeros(len(rows), bool)
         if self._elapsed is not None:
             days, inverse = np.unique(walls, return_inverse=True)
             instants = localise(days, zone)[0][inverse] + self._elapsed[rows]
@@ -388,22 +466,22 @@ class RowTimes:
             instants, is_skipped = localise(walls - shift, zone)
             instants = np.where(np.isnan(offsets), instants + shift, walls - offsets)
             is_skipped &= np.isnan(offsets)
-            if self._edge == "end" and not shift:  # 02:00 is the moment at which clocks jump.
+            if self.edge == "end" and not shift:  # 02:00 is the moment at which clocks jump.
                 is_skipped &= walls % 60 != 0
             flaws = len(rows) - len(np.unique(instants[~is_skipped]))
             if best is None or flaws < best[0]:
                 best = flaws, instants, is_skipped
-            if not flaws or self._edge == "start":
+            if not flaws or self.edge == "start":
                 break
         return (best[1], best[2]) if best else (instants, is_skipped)
 
     def _add_fault(
         self, row: int, instant: float, problem: str, advice: str = "", **proposal: str
     ) -> None:
-        advice = advice or _ONE_ROW_ADVICE + ("" if self._zone else f"; {ZONE_ADVICE}")
-        where = self._grid.location(self._position, self._grid.rows[row][0])
+        advice = advice or _ONE_ROW_ADVICE + ("" if self.zone else f"; {ZONE_ADVICE}")
+        where, file = self.location(row), self._grid.file
         self._context.faults.append(
-            Fault(float(instant), where, problem, advice, file=self._grid.file, proposal=proposal)
+            Fault(float(instant), where, problem, advice, file=file, proposal=proposal)
         )
 
     def uneven_rows(self, axis: Axis, index: int, shift: float) -> Fault:
@@ -412,7 +490,7 @@ class RowTimes:
             self._grid.rows[axis.rows[index]][0],
             axis.instants[index : index + 2],
         )
-        advice = _ONE_ROW_ADVICE + ("" if self._zone else f"; {ZONE_ADVICE}")
+        advice = _ONE_ROW_ADVICE + ("" if self.zone else f"; {ZONE_ADVICE}")
         if (following - this) % axis.step:
             where = self._grid.location(self._position, line)
             return Fault(this - shift, where, "begins rows of uneven length", advice)
@@ -421,7 +499,6 @@ class RowTimes:
             format_instant(t, axis.zone) for t in np.arange(begin, end, axis.step)[:10_000]
         )
         problem = f"is followed by a gap, missing: {absent}"
-        advice += EMPTY_ROW_ADVICE * self._context.options.estimates_gaps
         file = self._grid.file
         return Fault(
             begin, f"{file} row {line}", problem, advice, end, file, {"missing": "estimate"}
@@ -432,7 +509,7 @@ class RowTimes:
         edges = self._context.parser.parse(re.split(r" (?:-|–|to|bis) ", text))[0]
         if len(edges) == 2 and edges[1] > edges[0]:
             return float(edges[1] - edges[0])
-        if not {"time", "end", "interval"} & self._roles.keys() and ":" not in text:
+        if self._roles.keys() == {"date"} and ":" not in text:
             return DAY
         if self._context.horizon:
             return float(self._context.horizon.interval_minutes)
@@ -442,14 +519,14 @@ class RowTimes:
 
     def _check_clock_change(self, rows: Integers, instants: Floats, step: float) -> None:
         """Without a zone, an hour that is absent early on a Sunday is no gap."""
-        if self._zone is None and step <= 60:
+        if self.zone is None and step <= 60:
             is_sunday_night = (instants[:-1] // DAY % 7 == 3) & (instants[:-1] % DAY <= 180)
             for index in np.flatnonzero(is_sunday_night & (np.diff(instants) == step + 60)):
                 problem = "is followed by a gap of one hour, as when the clocks change"
                 self._add_fault(rows[index], instants[index], problem)
 
     def _detect_edge(self, instants: Floats, step: float, zone: tzinfo, *, is_strict: bool) -> str:
-        """Take the times as ends if the rows then span whole days, or only then the horizon."""
+        """Take the times as ends if the rows cover the horizon only then, or span whole days."""
         first, last = float(instants[0]), float(instants[-1])
         if step >= DAY - 60:
             return "start"
@@ -457,32 +534,30 @@ class RowTimes:
             is_midnight(last, clock)
             and not is_midnight(first, clock)
             and (is_midnight(first - step, clock) or not is_strict)
-            for clock in (zone, self._zone or zone)
+            for clock in (zone, self.zone or zone)
         )
-        if horizon := self._context.horizon:
-            start = horizon.local_time(0).timestamp() / 60
-            is_end |= first == start + step and last >= start + horizon.minutes
+        if (horizon := self._context.horizon) and not self._context.is_period_open:
+            start = first_instant(horizon)
+            as_starts = first <= start and last + step >= start + horizon.minutes
+            as_ends = first - step <= start and last >= start + horizon.minutes
+            if as_starts != as_ends:
+                is_end = as_ends
         if is_end:
-            where, advice = self._grid.location(self._position), 'times = "start"'
-            advice = f"otherwise {advise(self._grid.file, advice)}"
-            self._context.diagnostics.add_warning(
-                where, "is read as the end times of the intervals", advice
-            )
+            advice = "otherwise " + self._settings.advise(self._grid.file, 'times = "start"')
+            problem = "is read as the end times of the intervals"
+            warning = Unclear(self.location(), problem, advice, proposal={"times": "start"})
+            self._context.diagnostics.warnings.append(warning)
         return "end" if is_end else "start"
-
-
-def _check_step(file: str, step: float, context: Context) -> None:
-    """Reject a file of daily or monthly sums before its columns are interpreted."""
-    if step > context.minutes_max:
-        raise InputError([too_long(file, "row", step, context)])
-
-
-def too_long(file: str, item: str, step: float, context: Context) -> Finding:
-    """Return the error for a file that has a row or a reading only every ``step`` minutes."""
-    advice = f"download readings with intervals of 1 to {context.minutes_max} minutes"
-    return Finding(file, f"has a {item} every {step:g} minutes", advice)
 
 
 def _holds_energy(cells: Sequence[str]) -> bool:
     """Return whether a column with a name such as ``Tag`` has fractions, and so is a meter's."""
     return any(re.fullmatch(r"-?\d{1,3}[.,]\d*[1-9]\d*", cell) for cell in cells[:200])
+
+
+def ragged_row(grid: Grid, row: int, instant: float) -> Fault:
+    """Describe a row that has more or fewer cells than the header."""
+    line, cells = grid.rows[row]
+    problem = f"has {len(cells)} cells, the header has {len(grid.header)}"
+    advice = "give every column one cell, and put a cell with a separator in quotes"
+    return Fault(instant, f"{grid.file} row {line}", problem, advice)

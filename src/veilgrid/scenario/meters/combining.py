@@ -8,11 +8,12 @@ from numpy.typing import NDArray
 
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.downloads.uneven import overlaps
 from veilgrid.scenario.meters.channels import Channel
-from veilgrid.scenario.meters.model import Quality, Unclear, UnclearFlow
+from veilgrid.scenario.meters.model import Quality, UnclearFlow
 from veilgrid.scenario.meters.settings import advise
-from veilgrid.scenario.meters.times import format_instant
+from veilgrid.scenario.series.resampling import Overlap
+from veilgrid.scenario.series.settings import Unclear
+from veilgrid.scenario.series.times import format_instant
 from veilgrid.tables.diagnostics import Diagnostics, format_more_rows
 
 
@@ -52,34 +53,27 @@ class Series:
 
 def resample(channel: Channel, horizon: Horizon, diagnostics: Diagnostics) -> Series:
     """Add up shorter rows, and spread longer ones evenly. A partly covered interval is missing."""
-    step, count = horizon.interval_minutes, horizon.interval_count
-    start = horizon.local_time(0).timestamp() / 60
-    begins, ends = channel.begins - start, channel.ends - start
-    rows = np.flatnonzero((ends > 0) & (begins < horizon.minutes))
-    begins, ends, kwh = begins[rows], ends[rows], channel.kwh[rows]
-    energy, lines = np.full(count, np.nan), np.zeros(count, np.int32)
-    quality = np.full(count, Quality.MISSING, np.uint8)
-    if (ends - begins == step).all() and not (begins % step).any():
-        intervals = (begins // step).astype(np.int64)
-        energy[intervals], lines[intervals] = kwh, channel.lines[rows]
-        quality[intervals] = channel.quality[rows]
-        return Series(channel, energy, quality, lines)
-    shared, is_known = overlaps(begins, ends, step, count), ~np.isnan(kwh)
-    is_long = is_known & (ends - begins > step) & (kwh != 0)
-    is_covered = shared @ is_known >= step - 1e-6
-    energy[is_covered] = (shared @ np.nan_to_num(kwh / (ends - begins)))[is_covered].round(12)
-    quality[is_covered] = (shared @ (is_long | channel.is_estimated[rows]) > 0)[is_covered]
-    has_rows = np.diff(shared.indptr) > 0
-    lines[has_rows] = channel.lines[rows][shared.indices[shared.indptr[:-1][has_rows]]]
+    overlap, step = Overlap(channel.begins, channel.ends, horizon), horizon.interval_minutes
+    rows, lengths = overlap.used, overlap.lengths
+    kwh = channel.kwh[rows]
+    is_known = ~np.isnan(kwh)
+    is_long = is_known & (lengths > step) & (kwh != 0)
+    energy = overlap.means(np.nan_to_num(kwh * (step / lengths)))
+    if (lengths != step).any() or not overlap.is_even:
+        energy = energy.round(12)
+    quality = (overlap.minutes @ (is_long | channel.is_estimated[rows]) > 0).astype(np.uint8)
+    is_missing = ~overlap.covers(is_known)
+    energy[is_missing] = np.nan
+    quality[is_missing] = Quality.MISSING
     if is_long.any():
         first = int(is_long.argmax())
         where = f"{channel.file} row {channel.lines[rows[first]]}, column {channel.column}"
         problem = (
-            f"covers {ends[first] - begins[first]:g} minutes, so its energy is spread evenly over "
+            f"covers {lengths[first]:g} minutes, so its energy is spread evenly over "
             f"intervals of {step} minutes{format_more_rows(int(is_long.sum()) - 1)}"
         )
         diagnostics.add_warning(where, problem)
-    return Series(channel, energy, quality, lines)
+    return Series(channel, energy, quality, overlap.first_lines(channel.lines[rows]))
 
 
 def combine(channels: Sequence[Channel], horizon: Horizon, diagnostics: Diagnostics) -> Series:

@@ -43,7 +43,7 @@ class PriceFormula:
 
 def read_formula(
     where: str, raw: Any, settings: Mapping[str, Any], diagnostics: Diagnostics
-) -> PriceFormula | None:
+) -> PriceFormula:
     """Read a fixed price, a table with the keys of :class:`PriceFormula`, or a text.
 
     A text is ``market``, or a formula such as ``1.03 * market + 2 ct/kWh + 19 %``. A percentage at
@@ -69,7 +69,8 @@ def read_formula(
                 _parse_fraction(key, value) if is_share else _parse_amount(value, settings)
             )
         except ValueError as expected:
-            advice = f"for example {FORMULA_EXAMPLE}"
+            example = FORMULA_EXAMPLE if isinstance(raw, dict) else f'"{TEXT_EXAMPLE}"'
+            advice = f"for example {example}"
             diagnostics.add_error(location, f"is {str(value)[:40]!r}, expected {expected}", advice)
         if key in ("markup", "fees") and key in values:
             warn_of_high_price(

@@ -32,6 +32,8 @@ TIME_ALIASES: Final = {
 _ROLE_OF: Final = {
     fold_name(name): role for role, names in TIME_ALIASES.items() for name in (role, *names)
 }
+NUMBERED_ROW_MINUTES: Final = (1, 5, 10, 15, 20, 30, 60)
+"""Lengths that numbered rows may have; rows with times may have any length."""
 _START: Final = re.compile(
     r"\b(start\w*|begin\w*|from|von|van|od|anfang|ab|d[ée]but|mtu|alku\w*)\b"
 )
@@ -123,10 +125,15 @@ def find_time_columns(
     return TimeColumns(positions, frozenset(redundant - {*positions.values()}), has_start_times)
 
 
+def role_of_header(label: str) -> str:
+    """Return the role that a header names, apart from a time zone; empty if it names none."""
+    bare = re.sub(r"[(\[].*|\b(utc|gmt|local)\b.*", "", label.replace("_", " "), flags=re.I)
+    return _ROLE_OF.get(fold_name(label)) or _ROLE_OF.get(fold_name(bare), "")
+
+
 def _detect_role(label: str, cells: Sequence[str], *, is_first: bool) -> str:
     words = split_words(label)
-    bare = re.sub(r"[(\[].*|\b(utc|gmt|local)\b.*", "", label.replace("_", " "), flags=re.I)
-    role_by_name = _ROLE_OF.get(fold_name(label)) or _ROLE_OF.get(fold_name(bare), "")
+    role_by_name = role_of_header(label)
     if label in ("interval", "end") or 2 * sum(map(is_time, cells)) <= len(cells):
         return role_by_name if cells or label in TIME_COLUMNS or is_first else ""
     is_numeric = all(cell.isdigit() for cell in cells)
@@ -228,14 +235,14 @@ def unknown_zone(label: str) -> str:
 
 def zone_of_file(
     titles: Sequence[NumberedRow], header: Sequence[str], sample: Sequence[NumberedRow]
-) -> tuple[tzinfo, str] | None:
-    """Return the time zone in a title row or a time zone column, with the text that names it."""
+) -> tzinfo | None:
+    """Return the time zone that a title row or a column of time zones names."""
     texts = [" ".join(cells) for _, cells in titles]
     texts = [text for text in texts if _ZONE_LABEL.search(text)]
     for position, label in enumerate(header):
         if fold_name(label) in ("timezone", "tz", "zeitzone"):
             texts += [cells[position] for _, cells in sample[:1] if position < len(cells)]
-    return next(((zone, text) for text in texts if (zone := parse_zone(text))), None)
+    return next(filter(None, map(parse_zone, texts)), None)
 
 
 def in_time_zone(horizon: Horizon, zone: tzinfo | None) -> Horizon:

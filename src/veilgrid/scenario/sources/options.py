@@ -8,30 +8,28 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from typing import Any, Final
 
-from veilgrid.scenario.downloads.price_formula import PriceFormula, read_formula
-from veilgrid.scenario.downloads.time_columns import parse_zone
+from veilgrid.scenario.series.settings import TIME_CHOICES, TableSettings, expected_value
 from veilgrid.scenario.settings import FILE, SECTIONS
+from veilgrid.scenario.tariff.formula import PriceFormula, read_formula
 from veilgrid.tables.diagnostics import Diagnostics, suggest_name
 from veilgrid.tables.encoding import normalise_text
 from veilgrid.tables.units import stem_and_unit, unit_of
 
 TARIFF_FILE: Final = "tariff.csv"
-MISSING_RULES: Final = ("reject", "zero", "previous-day")
+LOAD_FILE: Final = "load_p_mw.csv"
+FORECAST_FILE: Final = "available_mw.csv"
+_CHOICES: Final = {**TIME_CHOICES, "missing": ("reject", "zero", "previous-day")}
 _TARIFF_KEYS: Final = ("price", "buy", "sell")
 
 
 @dataclass(frozen=True, kw_only=True)
-class SourceOptions:
+class SourceOptions(TableSettings):
     """Options for reading one file of a table. Empty fields are detected from the file.
 
     Attributes
     ----------
-    file
-        Name of the file in the scenario folder; empty for the table's standard name.
-    time, date, end
-        Columns with the start of a row, with its date, and with its end.
-    time_zone
-        Zone of times that have no offset.
+    table
+        The standard name of the table. It is also that of the file unless ``file`` is set.
     columns
         For each customer or device, the columns that are summed; a leading ``-`` subtracts one. If
         a column names the series of each row (long form), the entries are the cells that identify
@@ -39,38 +37,26 @@ class SourceOptions:
     value, price
         ``value`` is the column with the numbers of a table in long form, and ``price`` the column
         with the market price.
-    unit
-        Unit of the numbers.
     where
         A row filter: for each column, the accepted cells.
-    ignore
-        Columns that are not read.
-    cumulative
-        True if the numbers are cumulative meter readings; ``None`` to detect it.
-    missing
-        The rule for times without a value, one of :data:`MISSING_RULES`.
     buy, sell
         The formulas that give the import and export prices from the market price.
     """
 
-    file: str = ""
-    time: str = ""
-    date: str = ""
-    end: str = ""
-    time_zone: str = ""
+    table: str
     columns: Mapping[str, Sequence[str]] = field(default_factory=dict)
     value: str = ""
     price: str = ""
-    unit: str = ""
     where: Mapping[str, Sequence[str]] = field(default_factory=dict)
-    ignore: Sequence[str] = ()
-    cumulative: bool | None = None
-    missing: str = ""
     buy: PriceFormula | None = None
     sell: PriceFormula | None = None
 
+    def advise(self, file: str, setting: str) -> str:  # noqa: ARG002 - the section names it
+        """Return the remedy that consists in writing a setting into the table's section."""
+        return f"write {setting} under {section_header(self.table)} in {FILE}"
 
-SOURCE_KEYS: Final = tuple(entry.name for entry in fields(SourceOptions))
+
+SOURCE_KEYS: Final = tuple(entry.name for entry in fields(SourceOptions) if entry.name != "table")
 
 
 def section_name(file: str) -> str:
@@ -129,7 +115,7 @@ def _read_source(
                 values[key] = _convert(key, value)
             except ValueError as expected:
                 diagnostics.add_error(where, f"is {str(value)[:40]!r}, expected {expected}")
-    return SourceOptions(**values)
+    return SourceOptions(table=file, **values)
 
 
 def _convert(key: str, value: Any) -> Any:
@@ -146,19 +132,11 @@ def _convert(key: str, value: Any) -> Any:
         return {normalise_text(name): _texts(entry) for name, entry in value.items()}
     if key == "ignore":
         return _texts(value)
-    if key == "cumulative":
-        if not isinstance(value, bool):
-            raise ValueError("true or false")
-        return value
-    if not isinstance(value, str):
-        raise ValueError("a string in quotes")
-    if key == "missing" and value not in MISSING_RULES:
-        raise ValueError(f"one of {', '.join(MISSING_RULES)}")
+    if expected := expected_value(key, value, _CHOICES):
+        raise ValueError(expected)
     if key == "unit" and unit_of(value) is None:
         raise ValueError('a unit such as "kWh", "W" or "EUR/MWh"')
-    if key == "time_zone" and parse_zone(value) is None:
-        raise ValueError('a time zone such as "UTC", "UTC+1" or "Europe/Berlin"')
-    return value if key == "file" else normalise_text(value)
+    return value if key in ("file", "cumulative") else normalise_text(value)
 
 
 def _texts(value: Any) -> tuple[str, ...]:

@@ -1,0 +1,96 @@
+"""The settings of a table that mean the same in ``meters.toml`` and in ``scenario.toml``."""
+
+import json
+import re
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from veilgrid.errors import Finding
+from veilgrid.scenario.series.time_columns import parse_zone
+
+TIME_CHOICES: Final = {"dates": ("day first", "month first"), "times": ("start", "end")}
+
+
+@dataclass(frozen=True)
+class Unclear(Finding):
+    """An error or a warning that a setting removes.
+
+    Attributes
+    ----------
+    proposal
+        The most likely keys for ``file``.
+    remedy
+        The part of the advice that needs no setting.
+    """
+
+    file: str = ""
+    proposal: Mapping[str, Any] = field(default_factory=dict, compare=False)
+    remedy: str = ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class TableSettings(ABC):
+    """The settings of one file. Empty ones are detected.
+
+    Attributes
+    ----------
+    time, date, end
+        The columns with the start of a row, with its date, and with its end.
+    time_zone
+        The zone of times that have no offset.
+    times, dates
+        One of their :data:`TIME_CHOICES`: what a time marks, and the order of day and month.
+    ignore
+        The columns that are not read.
+    cumulative
+        True if the numbers are the readings of registers, which count up.
+    missing
+        The rule for times without a value.
+    """
+
+    file: str = ""
+    time: str = ""
+    date: str = ""
+    end: str = ""
+    time_zone: str = ""
+    times: str = ""
+    dates: str = ""
+    unit: str = ""
+    ignore: Sequence[str] = ()
+    cumulative: bool | None = None
+    missing: str = ""
+
+    @abstractmethod
+    def advise(self, file: str, setting: str) -> str:
+        """Return the remedy that consists in writing a setting for a file."""
+
+    def unclear(
+        self, file: str, place: str, problem: str, remedy: str = "", **proposal: Any
+    ) -> Unclear:
+        """Return a finding whose advice is a remedy in the file, or else the proposed keys."""
+        keys = ", ".join(f"{key} = {toml_value(value)}" for key, value in proposal.items())
+        setting = self.advise(file, keys) if keys else ""
+        advice = ", or ".join(filter(None, [remedy, setting]))
+        return Unclear(place, problem, advice, file, proposal, remedy)
+
+
+def expected_value(key: str, value: object, choices: Mapping[str, Sequence[str]]) -> str:
+    """Return what a key with a text or a truth value needs; empty if the value is valid."""
+    if key in ("cumulative", "table"):
+        return "" if isinstance(value, bool) else "true or false"
+    if not isinstance(value, str):
+        return "a string in quotes"
+    if key == "time_zone" and parse_zone(value) is None:
+        return 'a time zone such as "UTC", "UTC+1" or "Europe/Berlin"'
+    return "" if value in choices.get(key, (value,)) else f"one of {', '.join(choices[key])}"
+
+
+def toml_value(value: object) -> str:
+    """Return the value of a setting as a user writes it."""
+    if isinstance(value, Mapping):
+        entries = (f"{toml_value(key)} = {toml_value(entry)}" for key, entry in value.items())
+        return f"{{ {', '.join(entries)} }}"
+    text = json.dumps(value, ensure_ascii=False)
+    return re.sub(r"[\x7f-\x9f]", lambda match: f"\\u{ord(match[0]):04x}", text)
