@@ -10,7 +10,11 @@ plugins: [search]
 markdown_extensions:
   - tables
   - toc: {permalink: true}
-  - pymdownx.superfences
+  - pymdownx.superfences:
+      custom_fences:  # The theme draws these diagrams in the browser, and loads Mermaid for that.
+        - name: mermaid
+          class: mermaid
+          format: !!python/name:pymdownx.superfences.fence_code_format
 validation:
   omitted_files: warn
   absolute_links: warn
@@ -23,9 +27,11 @@ not_in_nav: |
   /models/
 nav:
   - Start: README.md
+  - The two source systems: docs/sources.md
   - For householders:
       - Joining a community: docs/member.md
-      - Home Assistant and evcc: docs/home-assistant.md
+      - Home Assistant: docs/home-assistant.md
+      - evcc: docs/evcc.md
       - Tables and forecasts: docs/member-data.md
       - Other devices: docs/devices.md
   - For operators:

@@ -159,6 +159,7 @@ def test_the_site_builds_without_a_broken_link_or_anchor(tmp_path: Path) -> None
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     assert "member_power_max_kw" in (tmp_path / "search" / "search_index.json").read_text("utf-8")
+    assert '<pre class="mermaid">' in (tmp_path / "docs" / "architecture.html").read_text("utf-8")
 
 
 def test_help_shows_every_page_that_a_message_names() -> None:
