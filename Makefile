@@ -32,7 +32,7 @@ $(READY): $(INSTALLED)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -e '.[dev]'
 	@touch $@
 
-demo: $(INSTALLED)  ## install; plan, backtest and bill the bundled street; write out/demo/report.html
+demo: $(INSTALLED)  ## install; run a day between neighbours, a virtual power plant and a street; write out/demo/report.html
 	@$(BIN)/python tools/demo.py
 
 test: $(READY)  ## install, run the checks, and run all tests, JOBS=3 files at a time

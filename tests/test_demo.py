@@ -1,4 +1,4 @@
-"""`make demo` on two days: its three steps agree, and it can be repeated."""
+"""`make demo` on two days: it shows all three parts, its steps agree, and it can be repeated."""
 
 import html
 import json
@@ -40,13 +40,20 @@ def test_the_demo_reports_plan_backtest_and_statement_and_can_be_repeated(tmp_pa
     for amount in (plan["cost"], backtest["cost"], backtest["cost_alone"] - backtest["cost"]):
         assert f"{amount:,.2f} EUR" in " ".join(done.stdout.split())
         assert f"{amount:,.2f} EUR" in report
+    dispatch = json.loads((tmp_path / "dispatch" / "run.json").read_text(encoding="utf-8"))
+    assert (dispatch["coordination"], dispatch["traffic"]) == ("neighbour", "measured")
+    assert f"{dispatch['cost']:,.2f} EUR" in report
+    replay = json.loads((tmp_path / "fleet" / "study.json").read_text(encoding="utf-8"))["replay"]
+    opening = report.partition("<main>")[2].partition('id="dispatch"')[0]
+    assert f"{replay['delivered_share']:.0%} delivered" in opening
+    assert opening.count("<figure") == 3
     assert "day 2 of 2" in done.stderr
     assert done.stdout.rstrip().endswith(str(tmp_path / "report.html"))
 
     body = report.partition("</main>")[0]
     assert "<h1>Statement for home-11</h1>" in html.unescape(body)
     links = re.findall(r'<a href="([^#"]+)"', body)
-    assert len(links) == 3
+    assert len(links) == 5
     assert all((tmp_path / link).is_file() for link in links)
 
     (command,) = re.findall(r"<code>(veilgrid bill .*?)</code>", body)

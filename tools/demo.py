@@ -1,16 +1,19 @@
-"""Plan, backtest and bill the bundled street, and write one report. `make demo` runs this.
+"""Show the three parts of veilgrid in one report. `make demo` runs this.
 
-The plan is a `veilgrid run` in a second process, so that it overlaps with the backtest. Each step
-also writes its normal results into a subfolder, and the report names the command that repeats it.
+The parts are a day between neighbours, a virtual power plant, and a street that is planned,
+controlled and billed. Commands run in a second process, so that they overlap with the backtest.
+Each step also writes its normal results into a subfolder, and the report names its command.
 """
 
-import re
+import json
 import shlex
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from datetime import date, timedelta
 from pathlib import Path
+from typing import Any, NamedTuple
 
 import click
 from jinja2 import ChoiceLoader, Environment, FileSystemLoader, PackageLoader, StrictUndefined
@@ -22,7 +25,16 @@ from veilgrid.report import backtest_page, page
 from veilgrid.report.plots.style import PlotData
 from veilgrid.report.results import RunRecord, read_run, write_page
 from veilgrid.report.statements import period_text, statement_html
+from veilgrid.report.studies.fleet import plot_risk
+from veilgrid.report.studies.trilemma_charts import plot_payments
+from veilgrid.report.study_page import KeyFigure
 
+FEEDER = "six-bus"
+COMMAND_PURPOSES = {
+    "dispatch": "six neighbours plan a day (the first run also compiles the kernels)",
+    "fleet": "four parties state the firm capacity of 50 batteries",
+    "plan": "the street plans one day on secret shares",
+}
 SCENARIO = "street"
 FIRST_DAY = date(2016, 4, 18)
 """The first day with two weeks of history before it."""
@@ -32,6 +44,7 @@ COMMUNITY_PRICE = "dynamic"
 NETWORK_FEE = "6 ct/kWh"
 BATTERY_WEAR = "3 ct/kWh"
 HARDWARE = "typical"
+PICTURE_HEIGHT = 280
 TARIFF = Path(__file__).resolve().parents[1] / "scenarios" / SCENARIO / "tariff.csv"
 
 
@@ -40,27 +53,41 @@ def show_progress(step: str, text: str) -> None:
     click.echo(f"{step:<9}{text}", err=True)
 
 
-def plan_arguments(out: Path) -> list[str]:
-    """Return the arguments of the planning command. A seed keeps all parties in one process."""
-    return ["run", SCENARIO, "--scheme", "sealed", "--seed", "1", "--out", str(out / "plan")]
+class CommandResults(NamedTuple):
+    """The results of the steps that are commands: two plans and the JSON object of a study."""
+
+    dispatch: RunRecord
+    fleet: dict[str, Any]
+    plan: RunRecord
 
 
-def plan(out: Path) -> RunRecord:
-    """Plan the street's first day on secret shares."""
-    show_progress("plan", "one day on secret shares (the first run also compiles the kernels)")
-    command = [sys.executable, "-m", "veilgrid", *plan_arguments(out)]
-    output = []
-    with subprocess.Popen(  # noqa: S603 - this interpreter with fixed arguments
-        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, encoding="utf-8"
-    ) as process:
-        for line in process.stdout or ():
-            output.append(line)
-            if iteration := re.search(r": (iteration \d+),", line):
-                show_progress("plan", iteration[1])
-    if process.returncode:
-        raise click.ClickException(f"the plan failed:\n{''.join(output)}")
-    show_progress("plan", "done")
-    return read_run(out / "plan")
+def command_arguments(out: Path) -> dict[str, list[str]]:
+    """Return the arguments of each command. A seed keeps all parties of a plan in one process."""
+    arguments = {
+        "dispatch": ["run", FEEDER, "--scheme", "masked", "--coordination", "neighbour"],
+        "fleet": ["study", "fleet", "--devices", "50", "--seconds", "5", "--calls", "200"],
+        "plan": ["run", SCENARIO, "--scheme", "sealed"],
+    }
+    return {
+        step: [*words, "--seed", "1", "--out", str(out / step)] for step, words in arguments.items()
+    }
+
+
+def run_commands(out: Path) -> CommandResults:
+    """Run the commands one after the other, and read their results."""
+    for step, arguments in command_arguments(out).items():
+        show_progress(step, COMMAND_PURPOSES[step])
+        done = subprocess.run(  # noqa: S603 - this interpreter with fixed arguments
+            [sys.executable, "-m", "veilgrid", *arguments],
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            encoding="utf-8",
+            check=False,
+        )
+        if done.returncode:
+            raise click.ClickException(f"the step {step} failed:\n{done.stdout}")
+    fleet = json.loads((out / "fleet" / "study.json").read_text("utf-8"))
+    return CommandResults(read_run(out / "dispatch"), fleet, read_run(out / "plan"))
 
 
 def backtest(out: Path, days: int) -> veilgrid.Backtest:
@@ -106,15 +133,42 @@ def commands(out: Path, result: veilgrid.Backtest) -> dict[str, str]:
     period = ["--from", str(result.first_day), "--to", str(result.last_day)]
     tariff = ["--tariff", f"scenarios/{SCENARIO}/tariff.csv"]
     steps = {
-        "plan": plan_arguments(out),
+        **command_arguments(out),
         "backtest": ["backtest", SCENARIO, *period, *price, *devices, "--out", f"{out}/backtest"],
         "bill": ["bill", f"{out}/readings_kw.csv", *tariff, *price, "--out", str(out / "bills")],
     }
     return {step: shlex.join(["veilgrid", *arguments]) for step, arguments in steps.items()}
 
 
-def summarise(run: RunRecord, result: veilgrid.Backtest, closed: ClosedBill) -> dict[str, str]:
+def key_figures(ran: CommandResults, result: veilgrid.Backtest) -> list[KeyFigure]:
+    """Return one number for each of the three parts."""
+    dispatch = ran.dispatch.summary
+    replay = ran.fleet["replay"]
+    return [
+        KeyFigure(
+            "Decentralised dispatch",
+            f"{1 - dispatch['cost'] / dispatch['cost_alone']:.0%} cheaper",
+            "than planning alone, on an invented feeder",
+        ),
+        KeyFigure(
+            "Risk-sensitive MPC",
+            f"{replay['delivered_share']:.0%} delivered",
+            f"of the calls on a fleet; {replay['without_risk_layer']['delivered_share']:.0%} "
+            "without the risk layer",
+        ),
+        KeyFigure(
+            "A running community",
+            f"{1 - result.cost / result.cost_alone:.0%} saved",
+            "by a street, with real forecast errors",
+        ),
+    ]
+
+
+def summarise(ran: CommandResults, result: veilgrid.Backtest, closed: ClosedBill) -> dict[str, str]:
     """Return the result of each step in plain words, for the terminal and the report."""
+    run = ran.plan
+    dispatch = ran.dispatch.summary
+    replay = ran.fleet["replay"]
 
     def money(amount: float) -> str:
         return f"{amount:,.2f} {run.scenario.currency}"
@@ -123,6 +177,18 @@ def summarise(run: RunRecord, result: veilgrid.Backtest, closed: ClosedBill) -> 
     members, saving = len(result.sites), result.cost_alone - result.cost
     gaining, parts = sum(site.saving > 0.005 for site in result.sites), result.saving_parts
     return {
+        "Dispatch": (
+            f"The sites of the feeder {FEEDER} planned a day by messages to their neighbours, in "
+            f"{dispatch['iterations']} iterations. Workers solved their masked problems, and "
+            f"validators checked every step. The day costs {money(dispatch['cost'])} instead of "
+            f"{money(dispatch['cost_alone'])} alone."
+        ),
+        "Fleet": (
+            f"Four parties stated the firm capacity of {ran.fleet['devices']} batteries on "
+            f"secret shares. In a replay of {replay['calls']} calls with faulty and lying devices, "
+            f"{replay['delivered_share']:.0%} of such statements were delivered, against "
+            f"{replay['without_risk_layer']['delivered_share']:.0%} for the sum of the offers."
+        ),
         "Plan": (
             f"{members} neighbours planned {period_text(run.scenario.horizon)} together on secret "
             f"shares. With exact forecasts, the day costs {money(run.summary['cost'])} instead of "
@@ -145,21 +211,30 @@ def summarise(run: RunRecord, result: veilgrid.Backtest, closed: ClosedBill) -> 
     }
 
 
-def render(out: Path, run: RunRecord, result: veilgrid.Backtest, closed: ClosedBill) -> str:
-    """Render the three results as one self-contained page."""
+def render(out: Path, ran: CommandResults, result: veilgrid.Backtest, closed: ClosedBill) -> str:
+    """Render all results as one self-contained page."""
+    run = ran.plan
     loaders = [FileSystemLoader(Path(__file__).parent), PackageLoader("veilgrid.report")]
     environment = Environment(
         loader=ChoiceLoader(loaders), autoescape=True, undefined=StrictUndefined, trim_blocks=True
     )
     plan_chart = page.run_charts(PlotData.of(run.scenario.day(), run.tables, "sealed"))[0]
-    charts = [plan_chart, backtest_page.plot_cumulative_saving(result)]
+    feeder = ran.dispatch.scenario
+    payments = {"currency": feeder.currency, "payments": ran.dispatch.summary["settlement"]}
+    pictures = [
+        plot_payments(payments, feeder.network),
+        plot_risk(ran.fleet["replay"]),
+        backtest_page.plot_cumulative_saving(result),
+    ]
+    pictures = [replace(chart, height=PICTURE_HEIGHT) for chart in pictures]
+    charts = [*pictures, plan_chart]
     statement = next(entry for entry in closed.bill.statements if entry.member == MEMBER)
     return environment.get_template("demo.html.j2").render(
         title="veilgrid demo",
-        summary=summarise(run, result, closed),
+        key_figures=key_figures(ran, result),
+        summary=summarise(ran, result, closed),
         commands=commands(out, result),
         plan=page.run_texts(run.summary, run.scenario, run.tables),
-        backtest_headline=backtest_page.headline(result),
         backtest_facts=backtest_page.facts(result),
         backtest_warnings=result.warnings,
         bill_warnings=closed.bill.remarks,
@@ -188,18 +263,18 @@ def render(out: Path, run: RunRecord, result: veilgrid.Backtest, closed: ClosedB
     "--days", type=click.IntRange(2, 28), default=7, show_default=True, help="Days to backtest."
 )
 def main(out: Path, days: int) -> None:
-    """Plan, backtest and bill the bundled street, and write one report."""
+    """Run a day between neighbours, a virtual power plant and a street, and write one report."""
     try:
         with ThreadPoolExecutor(1) as background:
-            planning = background.submit(plan, out)
+            running = background.submit(run_commands, out)
             result = backtest(out, days)
             closed = bill(out, result)
-            run = planning.result()
-        write_page(out / "report.html", render(out, run, result, closed))
+            ran = running.result()
+        write_page(out / "report.html", render(out, ran, result, closed))
     except veilgrid.VeilgridError as error:
         raise click.ClickException(str(error)) from error
     click.echo()
-    for step, text in summarise(run, result, closed).items():
+    for step, text in summarise(ran, result, closed).items():
         indents = {"initial_indent": f"{step + ':':<10}", "subsequent_indent": " " * 10}
         click.echo(click.wrap_text(text, 80, **indents))
     click.echo(f"\nReport:   {out / 'report.html'}")

@@ -5,6 +5,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from veilgrid.report.plots.style import Chart
 from veilgrid.report.study_page import KeyFigure, Section, Series, StudyPage, TextTable, plot_series
 from veilgrid.study.fleet import batteries, service
 
@@ -209,7 +210,8 @@ def _score_row(name: str, score: _Json) -> tuple[str, str, str]:
     return name, _percent(score["delivered_share"]), _percent(score["stated_share"])
 
 
-def _risk_section(replay: _Json) -> Section:
+def plot_risk(replay: _Json) -> Chart:
+    """Plot the statements of a replay's last calls against the power that was delivered."""
     values = {name: np.array(row[-_CALLS_SHOWN:]) for name, row in replay["series"].items()}
     numbers = list(range(1, replay["calls"] + 1))[-_CALLS_SHOWN:]
     delivered_kw = np.maximum(values["delivered_kw"], 0.1)
@@ -218,6 +220,17 @@ def _risk_section(replay: _Json) -> Section:
         Series("firm capacity", numbers, 100 * values["stated_kw"] / delivered_kw),
         Series("truly delivered", numbers, [100.0] * len(numbers)),
     ]
+    return plot_series(
+        "risk",
+        f"Statements of the last {len(numbers)} calls",
+        series,
+        x_title="call",
+        y_title="% of the delivered power",
+        caption="A call is missed where its statement is above 100 %. Peaks are shocks.",
+    )
+
+
+def _risk_section(replay: _Json) -> Section:
     rows = [
         _score_row("firm capacity, with the risk layer", replay),
         _score_row("expected delivery", replay["expected_value"]),
@@ -233,16 +246,7 @@ def _risk_section(replay: _Json) -> Section:
             "in a call could truly have sustained."
         ],
         tables=[TextTable(("statement", "calls delivered", "part of the deliverable power"), rows)],
-        charts=[
-            plot_series(
-                "risk",
-                f"Statements of the last {len(numbers)} calls",
-                series,
-                x_title="call",
-                y_title="% of the delivered power",
-                caption="A call is missed where its statement is above 100 %. Peaks are shocks.",
-            )
-        ],
+        charts=[plot_risk(replay)],
     )
 
 
