@@ -491,3 +491,18 @@ def test_values_give_the_unit_only_if_no_other_fits(read_folder, values, minutes
     else:
         with pytest.raises(UnclearInput, match="does not state its unit"):
             read_folder(files, unit="")
+
+
+def test_a_day_whose_last_row_has_its_own_date_and_00_00_has_end_times(read_folder):
+    ends = [f"{time:%F} {(time.hour + 1) % 24:02}:00" for time in WEEKS[:-5]]
+    meter = read_folder({"anna.csv": weeks({"usage": HOUSEHOLD[:-5]}, ends)})["anna"]
+    assert_energy(meter, HOUSEHOLD[:-5])
+
+
+def test_blocks_with_a_further_column_are_series_of_one_meter(read_folder):
+    blocks = [
+        pd.DataFrame({f"{word} (energy in kilowatt-hours)": kwh, "quality": ""}, HOURS)
+        for word, kwh in (("Xa", DRAWN), ("Xb", FED_IN))
+    ]
+    text = "\n".join(block.to_csv(index_label="period") for block in blocks)
+    assert_energy(read_folder({"anna.csv": text}, unit="")["anna"], DRAWN, FED_IN)

@@ -243,7 +243,8 @@ class TableReader:
         elif not unit and values.any():
             advice = f"{UNIT_ADVICE}, or pass --unit"
             is_large = np.median(np.abs(values[values != 0])) > 20 and not _never_falls(values)
-            proposal = {"unit": "Wh" if is_large else "kWh"}
+            is_log = (self._times.clock[self._times.is_dated] % 1 != 0).mean() > 0.5
+            proposal = {"unit": ("W" if is_log else "Wh") if is_large else "kWh"}
             problem = "does not state its unit"
             raise InputError([Unclear(grid.file, problem, advice, grid.file, proposal)])
         return unit or options.default_unit or "kWh"

@@ -386,6 +386,8 @@ class RowTimes:
         is_blank = sizes <= 0
         if len(rows) > 1 and np.median(np.diff(self._walls[rows])) < 0:
             rows = rows[::-1]
+        if not self.edge and _ends_its_day(self._walls[rows]).sum() > 1:
+            self.edge = "end"
         if self.zone is None and not is_strict:
             self._infer_clock_changes(rows)
         instants, is_skipped = self._instants(rows)
@@ -456,9 +458,8 @@ class RowTimes:
             if len(np.unique(instants)) == len(rows):
                 return instants, np.zeros(len(rows), bool)
             walls = walls + self._elapsed[rows]  # The numbers are hours of the clock.
-        elif self._has_date_column:  # The last row of a day may call 24:00 00:00.
-            steps = np.diff(walls, prepend=walls[0])
-            walls = walls + DAY * ((walls % DAY == 0) & (steps <= 60 - DAY) & (steps > -DAY))
+        else:
+            walls = walls + DAY * _ends_its_day(walls)
         if not np.isnan(offsets).any():
             return walls - offsets, np.zeros(len(rows), bool)
         best = None
@@ -466,8 +467,10 @@ class RowTimes:
             instants, is_skipped = localise(walls - shift, zone)
             instants = np.where(np.isnan(offsets), instants + shift, walls - offsets)
             is_skipped &= np.isnan(offsets)
-            if self.edge == "end" and not shift:  # 02:00 is the moment at which clocks jump.
-                is_skipped &= walls % 60 != 0
+            if not shift and is_skipped.any():
+                # 02:00 is the moment at which clocks jump, unless it begins a row as 03:00 does.
+                is_taken = np.isin(instants, instants[~is_skipped]) & (self.edge != "end")
+                is_skipped &= (walls % 60 != 0) | is_taken
             flaws = len(rows) - len(np.unique(instants[~is_skipped]))
             if best is None or flaws < best[0]:
                 best = flaws, instants, is_skipped
@@ -548,6 +551,12 @@ class RowTimes:
             warning = Unclear(self.location(), problem, advice, proposal={"times": "start"})
             self._context.diagnostics.warnings.append(warning)
         return "end" if is_end else "start"
+
+
+def _ends_its_day(walls: Floats) -> NDArray[np.bool_]:
+    """Mark the last rows of days that write 00:00 for 24:00."""
+    steps = np.diff(walls, prepend=walls[0])
+    return np.asarray((walls % DAY == 0) & (steps <= 60 - DAY) & (steps > -DAY))
 
 
 def _holds_energy(cells: Sequence[str]) -> bool:

@@ -33,8 +33,8 @@ _ROLE_WORDS: Final = {
 }
 _ROLE: Final = {role: re.compile(words) for role, words in _ROLE_WORDS.items()}
 _PHRASES: Final = (
-    (re.compile(r"(?<![^\W_])(fee?d[ _-]?in|to[ _]grid)(?![^\W_])", re.I), "export"),
-    (re.compile(r"(?<![^\W_])(from[ _]grid|grid[ _]consumption)(?![^\W_])", re.I), "import"),
+    (re.compile(r"(?<![^\W_])(fee?d[ _-]?in|to[ _]?grid)(?![^\W_])", re.I), "export"),
+    (re.compile(r"(?<![^\W_])(from[ _]?grid|grid[ _]consumption)(?![^\W_])", re.I), "import"),
     (re.compile(r"(?<![^\W_])(k?wh|energy|grid)[ _]in$", re.I), r"\1 import"),
     (re.compile(r"(?<![^\W_])(k?wh|energy|grid)[ _]out$", re.I), r"\1 export"),
     (re.compile(r"^index(?= h[pc]\b| base)", re.I), "import counter"),
@@ -197,7 +197,7 @@ def series_unit(header: str) -> str:
 
 def unit_within(text: str) -> str:
     """Return the unit among the words of a text, if it has exactly one."""
-    words = _TOKEN.findall(text)
+    words = _TOKEN.findall(re.sub(r"kilowatt[- ]hours", "kWh", text))
     words += [match[0] for word in words if (match := re.search("(?<=[a-z])Kwh$", word))]
     units = {meter_unit(word) for word in words} - {""}
     return units.pop() if len(units) == 1 else ""
@@ -293,8 +293,9 @@ def has_role_inside(text: str) -> bool:
 
 
 def unit_of_cell(cell: str) -> str:
-    """Return the unit that a cell is, or that it ends with, as ``Active Import (kW)`` does."""
-    return meter_unit(cell) or (split_unit(cell).unit if cell.endswith((")", "]")) else "")
+    """Return the unit that a cell is, or that it ends with, as ``Import (kW)`` and ``pv_wh`` do."""
+    is_marked = cell.endswith((")", "]")) or bool(re.search(r"_k?wh?$", cell))
+    return meter_unit(cell) or (split_unit(cell).unit if is_marked else "")
 
 
 def split_unit(header: str) -> Label:

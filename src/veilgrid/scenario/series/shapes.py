@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.discovery import InputFile
-from veilgrid.scenario.series.labels import Label, meter_unit, parse_label, series_unit
+from veilgrid.scenario.series.labels import Label, meter_unit, parse_label, series_unit, unit_within
 from veilgrid.scenario.series.layouts import UNSUPPORTED, Layout, find_layout
 from veilgrid.scenario.series.time_columns import TIME_ALIASES, TIME_COLUMNS, is_time
 from veilgrid.tables.cells import HEADER_SEARCH_ROWS, NumberedRow, Sheet, decompress
@@ -327,24 +327,37 @@ def _implied_header(rows: Sequence[list[str]]) -> list[str]:
 
 def _stack_blocks(grid: Grid) -> Grid:
     """Make one table in long form of series that stand one below the other, each with a header."""
-    width = len(grid.header)
+    width, first = len(grid.header), grid.rows[0][1] if grid.rows else []
+    values = [position for position, cell in enumerate(first[:width]) if cell and not is_time(cell)]
+    if len(values) != 1:
+        return grid
+    (value,) = values
     starts = {
-        index: cells[-1]
+        index: cells[value]
         for index, (_, cells) in enumerate(grid.rows[:-1])
         if cells[0][:1].isalpha() and len(cells) == width > 1 and all(cells)
         if not any(is_time(cell) or not isnan(parse_quantity(cell)[0]) for cell in cells)
         if is_time(grid.rows[index + 1][1][0])
     }
-    values = [cell for cell in grid.rows[0][1] if not is_time(cell)] if grid.rows else []
-    if len(values) != 1 or {*starts.values()} <= {grid.header[-1]}:
+    if {*starts.values()} <= {grid.header[value]}:
         return grid
-    rows, series = [], grid.header[-1]
+    rows, series = [], grid.header[value]
     for index, (line, cells) in enumerate(grid.rows):
         if index in starts:
             series = starts[index]
         else:
-            rows.append((line, [*cells[:-1], series, cells[-1]] if len(cells) == width else cells))
-    return replace(grid, header=[*grid.header[:-1], "block", "value"], rows=rows, units=())
+            rows.append(
+                (
+                    line,
+                    [*cells[:value], series, *cells[value:]]
+                    if len(cells) == width and is_time(cells[0])
+                    else cells,
+                )
+            )
+    units = {unit_within(header) for header in (grid.header[value], *starts.values())}
+    title = f"value [{min(units)}]" if len(units) == 1 and all(units) else "value"
+    header = [*grid.header[:value], "block", title, *grid.header[value + 1 :]]
+    return replace(grid, header=header, rows=rows, units=())
 
 
 def _unfold_days(grid: Grid, diagnostics: Diagnostics) -> Grid:
