@@ -129,6 +129,11 @@ def test_a_new_price_is_shown_beforehand_and_needs_no_operator(
     assert day_terms(community.state("anna"), shown["day"]).sources.buy.factor == 1.1
 
 
+def test_a_new_vat_warns_of_a_source_that_may_include_it(community: ChangingCommunity) -> None:
+    (community.dso / "inputs.toml").write_text('[buy]\nsource = "http://evcc/api/tariff/grid"\n')
+    assert "bills would add again" in veilgrid("charter", "set", community.dso, "vat_percent=19")
+
+
 def test_an_invalid_change_is_not_proposed(community: ChangingCommunity) -> None:
     for arguments, message in {
         ("set", "network_fe=1"): "network_fee",

@@ -1,6 +1,7 @@
 """The billing rules that `veilgrid init` writes, and its warnings about prices."""
 
 import json
+import shutil
 
 import click
 import pytest
@@ -138,10 +139,10 @@ def test_without_a_terminal_the_defaults_stay_and_are_named(run_init):
 def interview(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("veilgrid.cli.deploy.init.is_attended", lambda: True)
-    veilgrid("new", "street", "street", "--empty")
+    veilgrid("new", "street", "empty", "--empty")
 
     def run(*options, answers):
-        arguments = ["dso", "--scenario", "street", *map(str, options)]
+        arguments = ["dso", "--scenario", "empty", *map(str, options)]
         text = "".join(f"{answer}\n" for answer in answers)
         return CliRunner().invoke(init, arguments, input=text, standalone_mode=False)
 
@@ -151,9 +152,9 @@ def interview(tmp_path, monkeypatch):
 def test_enter_chooses_the_safe_answers_and_a_wrong_answer_is_asked_again(interview, tmp_path):
     who = ["", "", "a@example.org", "club.example.org:80", "club.example.org"]
     schedule = ["Mars", "", "noon", ""]
-    bills = ["", "", "3", "", "", "", "0.19", "19 %"]
+    bills = ["", "3", "", "", "0.19", "19 %"]
     members = ["", "home-9", ""]
-    answers = [*who, *schedule, "", *bills[1:], *members]
+    answers = [*who, *schedule, *bills, "", *members]
     result = interview("--community-price", "mean", answers=answers)
     assert result.exception is None, result.output
     deployment = read_deployment(tmp_path / "dso" / "deployment.toml")
@@ -202,6 +203,20 @@ def test_the_source_of_prices_is_tried_before_anything_is_written(interview, tmp
     assert "from 0.2300 to 0.2900 EUR" in " ".join(output.split())
     buy = read_inputs_file(tmp_path / "dso" / "inputs.toml").buy
     assert (buy.source, buy.surcharge_per_kwh) == (str(tmp_path / "good.csv"), 0.18)
+
+
+def test_vat_in_a_retail_source_is_asked_for_or_warned_of(interview, run_init, tmp_path):
+    source = tmp_path / "api" / "tariff" / "grid.csv"
+    source.parent.mkdir(parents=True)
+    source.write_text("time,buy [EUR/kWh],sell [EUR/kWh]\n00:00,0.238,0\n12:00,0.357,0\n")
+    options = ("--alone", *GIVEN, "--vat", 19, "--prices", source)
+    failed = interview(*options, "--base-port", 1, answers=["none", "19"])
+    assert "to keep your answers, add: --surcharge '' --price-vat 19.0" in failed.output
+    output = interview(*options, answers=["none", "19"]).output
+    assert "from 0.2000 to 0.3000 EUR" in " ".join(output.split())
+    assert read_inputs_file(tmp_path / "dso" / "inputs.toml").buy.includes_vat_percent == 19
+    shutil.rmtree(tmp_path / "dso")
+    assert "give --price-vat 19" in run_init(*options)[1][-1]
 
 
 def test_two_approvals_are_recommended_if_another_organisation_takes_part(interview, tmp_path):

@@ -106,15 +106,23 @@ def node_text(file: NodeFile) -> str:
 
 
 def inputs_text(
-    prices: str, factor: float = 1.0, surcharge_per_kwh: float = 0.0, unit: str = ""
+    prices: str,
+    factor: float = 1.0,
+    surcharge_per_kwh: float = 0.0,
+    unit: str = "",
+    vat_percent: float | None = None,
 ) -> str:
-    """Return a new ``inputs.toml`` that takes the purchase price from a file or URL."""
+    """Return a new ``inputs.toml`` that takes the purchase price from a file or URL.
+
+    ``vat_percent`` is the VAT that its prices include, if that is known.
+    """
     buy = ["fixed = true"]
     if prices != FIXED_TARIFF:
         is_file = prices and not prices.startswith(("http://", "https://"))
         buy = [
             f"source = {toml_string(str(Path(prices).absolute()) if is_file else prices)}",
             *([f"unit = {toml_string(unit)}"] if unit else []),
+            *([] if vat_percent is None else [f"includes_vat_percent = {vat_percent}"]),
             "# Plans and bills use factor * published price + surcharge_per_kwh, net of VAT.",
             f"factor = {factor}",
             f"surcharge_per_kwh = {surcharge_per_kwh}",

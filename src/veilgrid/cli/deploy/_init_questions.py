@@ -3,6 +3,7 @@
 Each question stands for one option, and is asked only if that option is not given.
 """
 
+import shlex
 import sys
 import textwrap
 import time
@@ -21,7 +22,7 @@ from veilgrid.admin.folder_files import FIXED_TARIFF, inputs_text
 from veilgrid.billing.terms_input import parse_amount, parse_community_price
 from veilgrid.cli.console import escape_controls
 from veilgrid.community.daily.calendar import horizon_on
-from veilgrid.community.daily.sources import InputsFile
+from veilgrid.community.daily.sources import InputsFile, check_vat, net_of_vat
 from veilgrid.config import load
 from veilgrid.errors import Finding, InputError
 from veilgrid.feeds.sources import take_reading
@@ -94,8 +95,8 @@ def ask_decisions(context: click.Context, given: Collection[str], street: Street
     explain("Press Enter to accept the answer in brackets. Nothing is written before the end.")
     interview.ask_who_runs_it()
     interview.ask_schedule()
-    interview.ask_prices()
     interview.ask_bills()
+    interview.ask_prices()
     interview.ask_members()
     return interview.answers
 
@@ -121,6 +122,29 @@ def assumed_decisions(
             f"not given, so {'; '.join(_DEFAULTS[name] for name in assumed)}",
             "on a terminal, `veilgrid init` asks for each decision",
         )
+
+
+def unstated_vat(sources: str, vat_percent: float) -> list[Finding]:
+    """Return a warning if bills could add VAT to prices of ``inputs.toml`` that include it."""
+    try:
+        check_vat(load(sources, InputsFile, "--prices"), vat_percent)
+    except InputError as error:
+        advice = f"give --price-vat {vat_percent:g}, or 0 if they are net"
+        return [Finding("--prices", finding.problem, advice) for finding in error.findings]
+    return []
+
+
+def as_options(context: click.Context, answers: Mapping[str, Any]) -> str:
+    """Return the options that stand for some answers."""
+    words: list[str] = []
+    for name, value in answers.items():
+        parameter = _parameter(context, name)
+        if isinstance(value, bool):
+            words.append(parameter.opts[0] if value else parameter.secondary_opts[0])
+        else:
+            for item in value if isinstance(value, tuple) else (value,):
+                words += [parameter.opts[0], str(item)]
+    return shlex.join(words)
 
 
 def _parameter(context: click.Context, name: str) -> click.Parameter:
@@ -188,32 +212,6 @@ class _Interview:
             parse=_parse_time,
         )
 
-    def ask_prices(self) -> None:
-        """Ask for the source of prices until it works, or until it is kept although it fails."""
-        given = self._given
-        while True:
-            self._ask(
-                "prices",
-                "What does energy from the grid cost the members? Give the URL or the file with "
-                f"each day's prices, or `{FIXED_TARIFF}` for the tariff in the street's folder.",
-                "Source of prices",
-                default=FIXED_TARIFF,
-                given=given,
-            )
-            if self._values["prices"] in ("", FIXED_TARIFF):
-                self.answers.pop("surcharge", None)
-                return
-            self._ask(
-                "surcharge",
-                "A wholesale price lacks the supplier's margin, network fees and levies. Give "
-                f"their sum without VAT, or `{_NONE}` if the source includes them.",
-                "Surcharge",
-                parse=partial(self._parse_amount, "--surcharge", per_kwh=True),
-            )
-            if self._try_prices() or click.confirm("Keep this source?", default=False, err=True):
-                return
-            given = set(given) - {"prices"}
-
     def ask_bills(self) -> None:
         self._ask(
             "community_price",
@@ -255,6 +253,41 @@ class _Interview:
             "VAT in percent",
             parse=self._parse_vat,
         )
+
+    def ask_prices(self) -> None:
+        """Ask for the source of prices until it works, or until it is kept although it fails."""
+        given = self._given
+        while True:
+            for name in ("surcharge", "price_vat"):  # They were answers about another source.
+                self.answers.pop(name, None)
+            self._ask(
+                "prices",
+                "What does energy from the grid cost the members? Give the URL or the file with "
+                f"each day's prices, or `{FIXED_TARIFF}` for the tariff in the street's folder.",
+                "Source of prices",
+                default=FIXED_TARIFF,
+                given=given,
+            )
+            if self._values["prices"] in ("", FIXED_TARIFF):
+                return
+            self._ask(
+                "surcharge",
+                "A wholesale price lacks the supplier's margin, network fees and levies. Give "
+                f"their sum without VAT, or `{_NONE}` if the source includes them.",
+                "Surcharge",
+                parse=partial(self._parse_amount, "--surcharge", per_kwh=True),
+            )
+            if unstated_vat(self._sources(), self._values["vat_percent"]):
+                self._ask(
+                    "price_vat",
+                    "This source may include VAT, which bills must not add again. Give 0 if its "
+                    "prices are net.",
+                    "VAT in its prices, in percent",
+                    parse=self._parse_vat,
+                )
+            if self._try_prices() or click.confirm("Keep this source?", default=False, err=True):
+                return
+            given = set(given) - {"prices"}
 
     def ask_members(self) -> None:
         self._ask(
@@ -300,19 +333,28 @@ class _Interview:
         label = f"{label} ({parameter.opts[0]})"
         self.answers[name] = ask_until_valid(label, parse or parameter.type, default)
 
+    def _sources(self) -> str:
+        """Return ``inputs.toml`` for the answers so far."""
+        values = self._values
+        return inputs_text(
+            values["prices"],
+            values["price_factor"],
+            parse_amount(values["surcharge"], "--surcharge", self._currency, per_kwh=True),
+            values["price_unit"],
+            values["price_vat"],
+        )
+
     def _try_prices(self) -> bool:
         """Read today's prices as a planning run would, and print them or the problem."""
         values = self._values
         typical = self._street.scenario
-        surcharge = parse_amount(values["surcharge"], "--surcharge", self._currency, per_kwh=True)
-        text = inputs_text(
-            values["prices"], values["price_factor"], surcharge, values["price_unit"]
-        )
         zone = _parse_zone(values["zone"])
         today = datetime.fromtimestamp(time.time(), ZoneInfo(zone)).date().isoformat()
         horizon = horizon_on(typical.horizon, today, zone)
-        source = load(text, InputsFile, "--prices").buy
-        reading = take_reading(source, "buy", Path(), typical, horizon)
+        sources, _ = net_of_vat(
+            load(self._sources(), InputsFile, "--prices"), values["vat_percent"]
+        )
+        reading = take_reading(sources.buy, "buy", Path(), typical, horizon)
         if reading.problem:
             explain(
                 f"Today's prices cannot be read: {reading.problem}. While that lasts, plans and "
@@ -322,7 +364,7 @@ class _Interview:
         prices = [value / 1e3 for value in reading.values if value is not None]
         explain(
             f"The source works. With the surcharge, a kWh costs from {min(prices):.4f} to "
-            f"{max(prices):.4f} {self._currency} today, without VAT."
+            f"{max(prices):.4f} {self._currency} today, before the VAT that bills add."
         )
         return True
 
@@ -339,7 +381,7 @@ class _Interview:
     def _parse_vat(self, text: str) -> float:
         percent: float = click.FloatRange(0, 100)(text.removesuffix("%").replace(",", "."))
         if not (percent == 0 or percent >= 1):
-            raise InputError([Finding("--vat", f"is {text}", "write 19 for 19 %")])
+            raise InputError([Finding("the VAT", f"is {text}", "write 19 for 19 %")])
         return percent
 
     def _parse_buses(self, text: str) -> tuple[str, ...]:

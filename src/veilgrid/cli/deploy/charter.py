@@ -35,11 +35,14 @@ from veilgrid.admin.members.network import FLAT_LINE
 from veilgrid.admin.members.recovery import export_log, import_log
 from veilgrid.admin.terms import Terms, community_terms
 from veilgrid.cli.deploy._terms_text import terms_text
-from veilgrid.community.daily.sources import OPERATOR_SOURCE
+from veilgrid.cli.warnings import print_warnings
+from veilgrid.community.daily.sources import OPERATOR_SOURCE, InputsFile, check_vat
 from veilgrid.community.log.folder import log_id
 from veilgrid.community.log.records import LOCAL_KEYS, Charter, quorum
 from veilgrid.community.settings import INPUTS_FILE
+from veilgrid.config import load
 from veilgrid.errors import Finding, InputError
+from veilgrid.feeds.sources import read_inputs_file
 from veilgrid.files import PRIVATE_FILE, write_file
 from veilgrid.node.process_lock import check_not_running
 
@@ -414,8 +417,24 @@ def _propose(
     folder: Path, change: Callable[[Charter], Charter], start_day: str, as_json: bool
 ) -> int:
     state = changes.founded_state(host := Host.open(folder))
-    outcome = changes.propose_charter(host, state, change(state.charters[-1].charter), start_day)
+    old = state.charters[-1].charter
+    new = change(old)
+    _check_vat(host, old, new)
+    outcome = changes.propose_charter(host, state, new, start_day)
     return _report(host, outcome, as_json, start_day=start_day)
+
+
+def _check_vat(host: Host, old: Charter, new: Charter) -> None:
+    """Warn if a new VAT or source could count VAT twice; only the operator has private sources."""
+    sources, vat_percent = new.files[INPUTS_FILE], new.deployment.vat_percent
+    if (old.files[INPUTS_FILE], old.deployment.vat_percent) == (sources, vat_percent):
+        return
+    try:
+        check_vat(load(sources.decode(errors="replace"), InputsFile, INPUTS_FILE), vat_percent)
+        if host.main.me.role == "operator":
+            check_vat(read_inputs_file(host.folder / INPUTS_FILE), vat_percent)
+    except InputError as error:
+        print_warnings(error.findings)
 
 
 def _propose_successor(

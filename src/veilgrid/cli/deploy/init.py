@@ -36,9 +36,11 @@ from veilgrid.billing.sharing import SharingKey
 from veilgrid.billing.terms_input import parse_amount, parse_community_price
 from veilgrid.cli.deploy._init_questions import (
     Street,
+    as_options,
     ask_decisions,
     assumed_decisions,
     is_attended,
+    unstated_vat,
 )
 from veilgrid.cli.deploy._terms_text import terms_text
 from veilgrid.cli.deploy.charter import pack_bundles
@@ -63,7 +65,7 @@ from veilgrid.community.settings import (
     local_node_files,
 )
 from veilgrid.community.state import LOG_BASE
-from veilgrid.errors import Finding, InputError
+from veilgrid.errors import Finding, InputError, VeilgridError
 from veilgrid.grid.devices import Generator
 from veilgrid.home.member_data import SITES_FOLDER, unchanged_folder_notices
 from veilgrid.pki import VALID_DAYS
@@ -79,7 +81,7 @@ _COMMUNITY_OPTIONS = (
     *("prices", "community_price", "join_approvals", "notice_days"),
     *("alone", "contact"),
 )
-_PRICE_OPTIONS = ("surcharge", "price_factor", "price_unit")
+_PRICE_OPTIONS = ("surcharge", "price_factor", "price_unit", "price_vat")
 _MASKED_WARNING = (
     "warning: the default scheme, masked, does not keep schedules private ("
     "`veilgrid help privacy`). "
@@ -200,6 +202,12 @@ _MASKED_WARNING = (
 )
 @click.option(
     "--price-unit", default="", help="Unit of --prices if the source states none, such as EUR/kWh."
+)
+@click.option(
+    "--price-vat",
+    type=click.FloatRange(0, 100),
+    metavar="PERCENT",
+    help="VAT that --prices include, or 0 if they are net. It is removed if bills add VAT.",
 )
 @click.option(
     "--join-approvals",
@@ -342,6 +350,7 @@ def init(context: click.Context, /, **options: Any) -> int:
     requests = map(read_request, options["requests"])
     requested = [process.entry for request in requests for process in request.processes]
     loaded = open_scenario(options["scenario"])
+    answers: dict[str, Any] = {}
     is_founding = options["alone"] or options["community_price"]
     if is_founding and is_attended() and not options["as_json"]:
         check_new_folder(folder)
@@ -349,10 +358,13 @@ def init(context: click.Context, /, **options: Any) -> int:
         context.params |= answers
         for name in answers:
             context.set_parameter_source(name, ParameterSource.PROMPT)
-    unused = ("next_day", "seed")
-    return _create(
-        context, loaded, requested, **{k: v for k, v in context.params.items() if k not in unused}
-    )
+    values = {k: v for k, v in context.params.items() if k not in ("next_day", "seed")}
+    try:
+        return _create(context, loaded, requested, **values)
+    except VeilgridError:
+        if answers:
+            click.echo(f"to keep your answers, add: {as_options(context, answers)}", err=True)
+        raise
 
 
 def _create(
@@ -387,6 +399,7 @@ def _create(
     surcharge: str,
     price_factor: float,
     price_unit: str,
+    price_vat: float | None,
     join_approvals: int | None,
     notice_days: int | None,
     community_price: str,
@@ -427,7 +440,8 @@ def _create(
     if community_price:
         warnings += print_warnings(assumed_decisions(context, given, other_parties))
     surcharge_per_kwh = parse_amount(surcharge, "--surcharge", loaded.currency, per_kwh=True)
-    sources = inputs_text(prices, price_factor, surcharge_per_kwh, price_unit)
+    sources = inputs_text(prices, price_factor, surcharge_per_kwh, price_unit, price_vat)
+    warnings += print_warnings(unstated_vat(sources, rules["vat_percent"] or 0.0))
     optional: dict[str, object] = {"replans": replans or None, "join_approvals": join_approvals}
     optional |= {"notice_days": notice_days, "contact": contact or None}
     spec = scaffold.DeploymentSpec(
