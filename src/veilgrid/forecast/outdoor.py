@@ -8,7 +8,7 @@ from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import ScenarioError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.timestamps import parse_times
+from veilgrid.scenario.series.times import parse_times
 from veilgrid.tables.reader import check_unknown_columns, parse_number, read_table
 
 OUTDOOR_FILE: Final = "outdoor_c.csv"
