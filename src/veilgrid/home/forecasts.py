@@ -4,6 +4,7 @@ The *bid* is the scenario that a site process submits to day-ahead planning. The
 consists of the undated profiles in the member's scenario folder.
 """
 
+import math
 from collections.abc import Collection
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -11,6 +12,7 @@ from typing import Final, NamedTuple
 import numpy as np
 
 from veilgrid.community.settings import Settings
+from veilgrid.community.state import StateError
 from veilgrid.errors import Finding, InputError
 from veilgrid.forecast.history import open_history
 from veilgrid.forecast.profiles import HISTORY_DAYS, MINUTES_PER_DAY
@@ -22,17 +24,21 @@ from veilgrid.forecast.scenario_forecast import (
     measured_series,
     with_series,
 )
+from veilgrid.grid.devices import HeatPump
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
+from veilgrid.home.connectors.connection import load_connection
 from veilgrid.home.connectors.history import with_imported_history
+from veilgrid.home.connectors.weather import StoredWeather, load_weather, on_horizon
 from veilgrid.home.hosted_history import hosted_net_demand
 from veilgrid.home.member_data import HISTORY_FOLDER
-from veilgrid.home.meters import MeterHistory
+from veilgrid.home.meters import DEVICE_TABLE, ENERGY_TABLE, MeterHistory
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.tables.reader import format_names
 
 LOAD, REACTIVE = "load", "reactive"
 _COVERAGE_MIN: Final = 0.5
+_HEAT_HOURS: Final = 6.0
 
 
 class SiteForecast(NamedTuple):
@@ -59,7 +65,8 @@ def forecast_site(
     """Forecast every series of the process's sites that has a day of readings in two weeks.
 
     The other series keep their values, and so do the ``dated_tables``, which the member has
-    written for this date.
+    written for this date. A connected system's solar forecast takes precedence over the history,
+    and heat demands follow its outdoor temperature.
 
     Raises
     ------
@@ -74,14 +81,23 @@ def forecast_site(
     )
     readings, typical = _load_history(settings, past_horizon), measured_series(scenario)
     warnings = _add_meter_files(readings, settings, scenario, past_horizon)
+    _add_heat_demands(readings, scenario, past_horizon)
+    whole_horizon = replace(past_horizon, interval_count=start + count)
+    weather = load_weather(settings)
+    solar = _solar_forecasts(settings, weather, scenario, whole_horizon, start)
     devices = {device.name for device in scenario.devices if device.bus in buses}
     own_series = [key for key in typical if key[1] in (buses if key[0] in LOAD_SERIES else devices)]
     candidates = [key for key in own_series if f"{key[0]}.csv" not in dated_tables]
     with_history = [
         key for key in candidates if np.isfinite(readings.get(key, [])).sum() >= intervals_per_day
     ]
+    solar = {key: values for key, values in solar.items() if key in candidates}
+    for key in solar.keys() - with_history:
+        typical[key] = np.where(np.isnan(solar[key][start:]), typical[key], solar[key][start:])
+        scenario = with_series(scenario, {key: typical[key]})
+    forecast_keys = {*with_history, *solar}
     without_history = [
-        key for key in candidates if key not in with_history and key[0] != "load_q_mvar"
+        key for key in candidates if key not in forecast_keys and key[0] != "load_q_mvar"
     ]
     if names := [name for table, name in without_history if typical[table, name].any()]:
         warnings.append(
@@ -89,7 +105,7 @@ def forecast_site(
             "shorter than one day, so the plan uses the typical day instead of a forecast "
             "(see `veilgrid help member-data`)"
         )
-    known_series = [key for key in own_series if key in with_history or key not in candidates]
+    known_series = [key for key in own_series if key in forecast_keys or key not in candidates]
     if not with_history:
         return SiteForecast(scenario, {}, warnings, known_series)
     all_missing = np.full(start + count, np.nan)
@@ -100,16 +116,14 @@ def forecast_site(
         for key in typical
         if key not in with_history
     }
-    recorded = replace(
-        extend_scenario(scenario, start + count),
-        horizon=replace(past_horizon, interval_count=start + count),
-    )
+    recorded = replace(extend_scenario(scenario, start + count), horizon=whole_horizon)
     forecast = forecast_scenario(
         with_series(recorded, series),
         start,
         start + count,
         horizon_scenario=scenario,
-        external=unchanged,
+        external=solar | unchanged,
+        outdoor_c=on_horizon(weather.outdoor_c, whole_horizon),
     )
     reactive = {
         ("load_q_mvar", bus): forecast.series["load_p_mw", bus].mean * _reactive_ratio(typical, bus)
@@ -129,6 +143,59 @@ def forecast_site(
         )
         errors[error_key(bus, REACTIVE)] = derived if is_derived else forecast.reactive_errors[row]
     return SiteForecast(expected, errors, warnings, known_series)
+
+
+def _solar_forecasts(
+    settings: Settings, weather: StoredWeather, scenario: Scenario, horizon: Horizon, start: int
+) -> dict[SeriesKey, Floats]:
+    """Return the connected system's forecast for each PV system, along the past and the day.
+
+    It is the sum of all, which is divided by their ratings. It must cover half of the day.
+    """
+    total_kw = on_horizon(weather.solar_kw, horizon)
+    if np.isnan(total_kw[start:]).mean() > 0.5:
+        return {}
+    try:
+        connection = load_connection(settings)
+    except StateError:  # The connector reports it.
+        return {}
+    total_kw[:start] = on_horizon(weather.day_ahead_kw, horizon)[:start]
+    ratings_mw = {
+        device.name: getattr(device, "p_max_mw", math.inf)
+        for device in scenario.devices
+        if device.kind == "pv" and connection is not None and device.bus == connection.bus
+    }
+    total_mw = sum(ratings_mw.values())
+    if len(ratings_mw) > 1 and not 0.0 < total_mw < math.inf:
+        return {}
+    return {
+        ("available_mw", name): np.minimum(
+            total_kw / 1e3 * (rating_mw / total_mw if len(ratings_mw) > 1 else 1.0), rating_mw
+        )
+        for name, rating_mw in ratings_mw.items()
+    }
+
+
+def _add_heat_demands(readings: dict[SeriesKey, Floats], scenario: Scenario, past: Horizon) -> None:
+    """Fill the gaps in each heat demand with the heat that the pump made and did not store.
+
+    A mean over some hours evens out its cycles, and the times to which control has moved them.
+    """
+    window = np.ones(2 * math.ceil(_HEAT_HOURS / past.hours / 2) + 1)
+    for pump in scenario.devices:
+        feed_in_mw = readings.get((DEVICE_TABLE, pump.name))
+        if not isinstance(pump, HeatPump) or feed_in_mw is None:
+            continue
+        heat_mw = -feed_in_mw * pump.cops(scenario.horizon).mean()
+        if (stored_mwh := readings.get((ENERGY_TABLE, pump.name))) is not None:
+            stored_mw = np.gradient(stored_mwh, past.hours) + pump.loss_per_hour * stored_mwh
+            heat_mw -= np.nan_to_num(stored_mw)
+        is_read = np.isfinite(heat_mw)
+        counts = np.maximum(np.convolve(is_read, window, "same"), 1.0)
+        mean_mw = np.convolve(np.nan_to_num(heat_mw), window, "same") / counts
+        derived = np.where(is_read, np.maximum(mean_mw, 0.0), np.nan)
+        recorded = readings.get(("heat_mw", pump.name), derived)
+        readings["heat_mw", pump.name] = np.where(np.isnan(recorded), derived, recorded)
 
 
 def _add_meter_files(
