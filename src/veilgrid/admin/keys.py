@@ -349,9 +349,7 @@ class KeyFolder:
         problems, warnings, days_left, fingerprint = list[str](), list[str](), None, ""
         certificate = _read_certificate(self.keys / f"{entry.node}.pem")
         is_remote = is_skipped or entry.node in self.remote_processes()
-        if (is_skipped and certificate is None) or (
-            is_remote and self.deployment().daily_inputs_port
-        ):
+        if (is_skipped and certificate is None) or (is_remote and self.deployment().has_log):
             pass  # The member renews its certificate, so a copy here says nothing about it.
         elif certificate is None:
             problems.append("certificate is missing or unreadable")

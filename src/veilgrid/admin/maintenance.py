@@ -59,7 +59,7 @@ class Maintenance:
         if not deployment.gate_closure_time or abs(now_s - self._pruned_s) < _DAY_S:
             return
         try:
-            old = self._settings.state.prune(now_s, has_billing=bool(deployment.service_offset))
+            old = self._settings.state.prune(now_s, has_billing=deployment.has_services)
         except StateError as error:
             _log.warning("old state cannot be pruned: %s", error)
             return

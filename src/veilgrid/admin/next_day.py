@@ -88,7 +88,7 @@ def write_next_day(folder: Path, day: NextDay) -> DeploymentFile:
             "register_sha256": toml_string(digest),
         }
     operator = next((entry for entry in deployment.process if entry.role == "operator"), None)
-    if day.inputs_text and not deployment.daily_inputs_port:
+    if day.inputs_text and not deployment.has_log:
         if not (
             day.encoded_parameters and deployment.gate_closure_time and operator and operator.port
         ):
@@ -99,7 +99,7 @@ def write_next_day(folder: Path, day: NextDay) -> DeploymentFile:
         raise InputError([Finding("--prices", f"{folder / INPUTS_FILE} exists already", "edit it")])
     try:
         if day.encoded_parameters and day.scenario_files_for is not None:
-            if day.inputs_text or deployment.daily_inputs_port:
+            if day.inputs_text or deployment.has_log:
                 write_public_scenario(folder, day.scenario_files_for(()), day.inputs_text)
             for entry in deployment.process:
                 if entry.buses:

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from veilgrid.admin.keys import KeyFolder
+from veilgrid.community.deployment_file import ignored_keys
 from veilgrid.community.settings import Settings
 from veilgrid.errors import SetupError
 
@@ -29,7 +30,7 @@ def check_files(settings: Settings, now_s: float) -> list[str]:
         raise SetupError(
             f"{settings.node} cannot start from {settings.path}:{bullets}\n  {_ADVICE}"
         )
-    return warnings
+    return [*warnings, *ignored_keys(settings.deployment)]
 
 
 def _missing_files(settings: Settings, now_s: float) -> Iterator[str]:

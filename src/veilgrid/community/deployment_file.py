@@ -20,6 +20,7 @@ from typing import Final, Literal, TypeVar
 import msgspec
 
 from veilgrid.community import gate_closure
+from veilgrid.community.deployment_kinds import KINDS, Committee, Community, FixedDay, Kind
 from veilgrid.config import load
 from veilgrid.control.flexibility.settings import FlexibilitySettings
 from veilgrid.errors import ConfigError, Finding, SetupError
@@ -250,6 +251,25 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     flexibility: FlexibilitySettings | None = None
     process: tuple[ProcessEntry, ...]
 
+    @property
+    def kind(self) -> Kind:
+        """The kind of deployment that these keys describe."""
+        if self.scheme == COMMITTEE:
+            return Committee()
+        if self.daily_inputs_port or self.service_offset:
+            return Community(self.daily_inputs_port, has_services=bool(self.service_offset))
+        return FixedDay(has_operator=not self.coordination)
+
+    @property
+    def has_log(self) -> bool:
+        """Whether it is a community that has a log."""
+        return isinstance(kind := self.kind, Community) and bool(kind.joining_port)
+
+    @property
+    def has_services(self) -> bool:
+        """Whether it is a community with real-time control and billing."""
+        return isinstance(kind := self.kind, Community) and kind.has_services
+
 
 def read_deployment(path: Path) -> DeploymentFile:
     """Read ``deployment.toml``.
@@ -268,6 +288,19 @@ def validate_deployment(deployment: DeploymentFile, where: str) -> DeploymentFil
     if findings:
         raise ConfigError(findings)
     return deployment
+
+
+def ignored_keys(deployment: DeploymentFile) -> list[str]:
+    """Return a warning for each key that is set, but that only another kind of deployment uses."""
+    kind = deployment.kind
+    default = DeploymentFile(format=FORMAT, name="", process=())
+    return [
+        f"the key {key} of {DEPLOYMENT_FILE} is for {other.NAME}, and has no effect in {kind.NAME}"
+        for other in KINDS
+        if not isinstance(kind, other)
+        for key in other.OWN_KEYS
+        if getattr(deployment, key) != getattr(default, key)
+    ]
 
 
 def parties_needed(deployment: DeploymentFile) -> int:
@@ -331,31 +364,62 @@ def _check_deployment(deployment: DeploymentFile, where: str) -> Iterator[Findin
         yield unsupported_format(where, deployment.format)
     yield from _check_processes(deployment, where)
     counts = dict(Counter(str(entry.role) for entry in deployment.process))
-    if deployment.scheme == COMMITTEE:
-        yield from check_committee_roles(counts, where)
-    else:
-        yield from check_role_counts(counts, where, has_operator=not deployment.coordination)
-        if not deployment.scenario:
-            yield Finding(f"{where}, key scenario", "is missing")
-    yield from _check_parameter_file(deployment, where)
-    yield from _check_coordination(deployment, where)
-    if deployment.ledger == "cometbft":
-        yield from check_cometbft_ports(deployment.process, f"{where}, key ledger")
-    yield from gate_closure.check_schedule(deployment, where)
+    match kind := deployment.kind:
+        case Committee():
+            yield from _check_committee(deployment, counts, where)
+        case FixedDay(has_operator):
+            yield from _check_day(deployment, counts, where, has_operator=has_operator)
+        case Community():
+            yield from _check_day(deployment, counts, where, has_operator=True)
+            yield from _check_community(deployment, kind, counts, where)
+    yield from _check_shared_keys(deployment, counts.get("party", 0), where)
+
+
+def _check_committee(
+    deployment: DeploymentFile, counts: dict[str, int], where: str
+) -> Iterator[Finding]:
+    yield from check_committee_roles(counts, where)
+    switches = {
+        "bulletin_port": deployment.daily_inputs_port,
+        "service_offset": deployment.service_offset,
+    }
+    for key in (key for key, value in switches.items() if value):
+        yield Finding(f"{where}, key {key}", "is for a community, not for a committee", "remove it")
+
+
+def _check_day(
+    deployment: DeploymentFile, counts: dict[str, int], where: str, *, has_operator: bool
+) -> Iterator[Finding]:
+    yield from check_role_counts(counts, where, has_operator=has_operator)
+    if not deployment.scenario:
+        yield Finding(f"{where}, key scenario", "is missing")
+
+
+def _check_community(
+    deployment: DeploymentFile, community: Community, counts: dict[str, int], where: str
+) -> Iterator[Finding]:
     can_publish = (
         deployment.gate_closure_time
         and deployment.public_parameters_file
         and counts.get("operator")
     )
-    if deployment.daily_inputs_port and not (
-        can_publish and 0 < deployment.daily_inputs_port < 65_536
-    ):
+    if community.joining_port and not (can_publish and 0 < community.joining_port < 65_536):
         problem = "must be a port, and needs an operator and the keys closes and register"
         yield Finding(f"{where}, key bulletin_port", problem)
+    if community.has_services:
+        yield from _check_services(deployment, counts.get("party", 0), where)
+
+
+def _check_shared_keys(deployment: DeploymentFile, parties: int, where: str) -> Iterator[Finding]:
+    yield from _check_parameter_file(deployment, where)
+    yield from _check_coordination(deployment, where)
+    if deployment.ledger == "cometbft":
+        yield from check_cometbft_ports(deployment.process, f"{where}, key ledger")
+    yield from gate_closure.check_schedule(deployment, where)
     if not 1 <= deployment.timeout_s <= 3600:
         problem = f"is {deployment.timeout_s:g}"
         yield Finding(f"{where}, key patience_s", problem, "1 … 3600 seconds")
-    yield from _check_degree(deployment, counts.get("party", 0), where)
+    yield from _check_degree(deployment, parties, where)
     if not 0 <= deployment.absent_reserve_kw <= 100_000:
         problem = f"is {deployment.absent_reserve_kw:g}"
         yield Finding(f"{where}, key absent_reserve_kw", problem, "give 0 to 100000")
@@ -364,10 +428,8 @@ def _check_deployment(deployment: DeploymentFile, where: str) -> Iterator[Findin
             yield Finding(f"{where}, key {key}", f"is {value}", f"give {lowest} to {highest}")
     yield from _check_contact(deployment, where)
     yield from _check_sources(deployment, where)
-    if deployment.risk and not deployment.service_offset:
+    if deployment.risk and not deployment.has_services:
         yield Finding(f"{where}, key risk", "needs live control", "set service_offset")
-    if deployment.service_offset:
-        yield from _check_services(deployment, counts.get("party", 0), where)
 
 
 def _check_coordination(deployment: DeploymentFile, where: str) -> Iterator[Finding]:

@@ -442,7 +442,7 @@ def node_files(folder: Path) -> list[Path]:
     deployment = read_deployment(folder / DEPLOYMENT_FILE)
     members = {entry.node for entry in deployment.process}
     files = sorted((folder / "nodes").glob("*.toml"))
-    return [path for path in files if path.stem in members or not deployment.daily_inputs_port]
+    return [path for path in files if path.stem in members or not deployment.has_log]
 
 
 def local_node_files(folder: Path) -> list[Path]:
