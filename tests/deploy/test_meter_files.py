@@ -287,7 +287,7 @@ def test_a_bill_without_other_readings_waits_for_a_whole_and_valid_file(street):
         street.run_slot(DAY, 0)
         return street.statuses()[str(DAY)]
 
-    assert "anna-site, ben-site, cara-site, site-1 are missing" in status().detail
+    assert "anna-site, ben-site, cara-site, home-5, home-6 are missing" in status().detail
     drop(street, "morning_kwh.csv", {bus: kwh[:12] for bus, kwh in TRUE_KWH.items()})
     assert status().state == "failed"
     assert "cover less than 90 %" in street.status("operator").warnings["meter_files"]

@@ -35,6 +35,7 @@ from veilgrid.community.billing.periods import Period, make_bill_job
 from veilgrid.community.billing.slots import SlotState, is_group_large_enough
 from veilgrid.community.billing.supplied import supplied_series
 from veilgrid.community.deployment_file import METER_FILES_FOLDER
+from veilgrid.community.log.records import is_run_by_operator
 from veilgrid.community.process import Context
 from veilgrid.community.settings import parties_needed
 from veilgrid.community.state import BILLING_STATUS, BILLS_COLLECTED, PERIOD_RECORDS, StateError
@@ -197,7 +198,7 @@ class OperatorBilling(BillingClient):
             return "failed", problem
         last, due_s = states[-1] if states else None, period.due_s(len(states))
         if last is not None and not last.is_closed:
-            if not (absent := last.absent_nodes()):
+            if not (absent := _absent_members(last)):
                 return "running", ""
             when = "shortly" if last.may_close else "once three members have submitted theirs"
             when = "within two days" if last.slot.index else when
@@ -236,7 +237,7 @@ class OperatorBilling(BillingClient):
         causes = [last.problem] if last.problem else []
         if (supply := self._supplies.of(last.slot.label, last.job)) and supply.is_changed:
             causes.append("the meter files have readings that are not billed yet")
-        if billed is not None and (absent := billed.absent_nodes()):
+        if billed is not None and (absent := _absent_members(billed)):
             causes.append(f"the readings of {format_names(absent)} are estimated")
         if billed is not None and (absent := [m for m, h in billed.claimants.items() if not h]):
             causes.append(f"the sites of {format_names(absent)} have not stated their credits")
@@ -261,3 +262,9 @@ class OperatorBilling(BillingClient):
             str(diagnostics.warnings[0]) if diagnostics.warnings and not reconciliation else ""
         )
         return replace(status, substation_difference_kwh=difference_kwh, substation_problem=problem)
+
+
+def _absent_members(state: SlotState) -> list[str]:
+    """Name the members without readings by their process, or by their bus if they are hosted."""
+    absent = (account for name, account in state.job.accounts.items() if name not in state.sources)
+    return sorted({own.bus if is_run_by_operator(own.node) else own.node for own in absent})
