@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from tests.support.strategies import networks
 from tests.support.sweep_size import sweep_size
 from veilgrid.coordination.network_step import NetworkStep, NetworkStepResult
+from veilgrid.coordination.public.public_day import PublicDay
 from veilgrid.coordination.public.public_parameters import (
     COEFFICIENT_BITS,
     POWER_BITS,
@@ -222,6 +223,19 @@ def test_states_far_beyond_the_network_still_give_possible_prices(
         assert all(
             -1e-6 <= shadow_price <= SHADOW_PRICE_MAX + 1e-6 for shadow_price in shadow_prices
         )
+
+
+@pytest.mark.parametrize("limit_kw", [1.0, 30.0])
+def test_a_step_under_a_very_small_limit_takes_few_passes(limit_kw: float) -> None:
+    """The search along the sides of the rating's polygon is a bisection, and does not cycle."""
+    scenario = open_scenario("six-bus")
+    feeder, *others = scenario.network.branches
+    branches = (replace(feeder, rating_mva=limit_kw / 1e3), *others)
+    day = replace(scenario, network=replace(scenario.network, branches=branches)).day()
+    params = PublicDay.of(day, Limits.of(day.network)).public_parameters
+    active = [site.demand_p(site.uncontrolled) for site in day.sites]
+    reactive = [site.demand_q(site.uncontrolled) for site in day.sites]
+    assert project(params, np.array([*active, *reactive])).passes <= 12
 
 
 @pytest.mark.parametrize("steps", [0.0, 0.9, -0.9, 2.5, -2.5])

@@ -13,6 +13,7 @@ import numpy as np
 
 from veilgrid.coordination.deterministic_float import inverse, matmul, ordered_sum
 from veilgrid.coordination.public.public_parameters import PublicParameters
+from veilgrid.grid.lindistflow import POLYGON_SIDES
 from veilgrid.grid.network import Floats
 
 AT_LOW: Final = -1
@@ -121,6 +122,7 @@ def next_active_set(
         ]
         options = [] if is_one_at_a_time else [default_moves]
         options += [[move] for move in [*default_moves, *extra_moves]]
+        options = _other_corner(params, active.rows[interval], default_moves) + options
         for candidate, option in product(range(LEAVING_CANDIDATES_MAX), options):
             trial = active.copy()
             for kind, row_id in option:
@@ -132,6 +134,42 @@ def next_active_set(
             if _key(updated, interval) not in tried:
                 break
     return updated
+
+
+def _other_corner(
+    params: PublicParameters, rows: dict[int, int], moves: list[tuple[str, int]]
+) -> list[list[tuple[str, int]]]:
+    """Return the moves that replace a weak side of a rating's polygon by one beyond its partner.
+
+    If one of two binding sides has a negative price, the solution lies on the far side of the
+    other. The nearest known side there keeps it bracketed, so the search is a bisection. Without
+    it, the flow would leave a small polygon far behind, and the search would start again.
+    """
+    count = params.bus_count
+    weak = [row for kind, row in moves if kind == "weak"]
+    if (
+        len(weak) != 1
+        or weak[0] < 2 * count
+        or any(kind not in ("weak", "free") for kind, _ in moves)
+    ):
+        return []
+    sides = [row for row in rows if row >= 2 * count and (row - weak[0]) % count == 0]
+    partners = [row for row in sides if rows[row] == FREE and row != weak[0]]
+    if len(partners) != 1:
+        return []
+
+    def turn(row: int) -> int:
+        half = POLYGON_SIDES // 2
+        return ((row - partners[0]) // count + half) % POLYGON_SIDES - half
+
+    beyond = [
+        row
+        for row in sides
+        if rows[row] == AT_LOW and turn(row) * turn(weak[0]) < 0 and turn(row) > -POLYGON_SIDES // 2
+    ]
+    if not beyond:
+        return []
+    return [[("weak", weak[0]), ("row", min(beyond, key=lambda row: abs(turn(row))))]]
 
 
 def changed_intervals(before: ActiveSet, after: ActiveSet) -> set[int]:

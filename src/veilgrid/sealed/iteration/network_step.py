@@ -153,6 +153,7 @@ def network_step(
         if not violations:
             return replace(result, is_in_range=is_in_range)
         pending = sorted({interval for _, interval, *_ in violations})
+        violations = _ratings_first(params, violations)
         exceeded = _entering_candidates(violations)
         worst = yield from _most_violated(mpc, exceeded)
         moves = [
@@ -176,6 +177,15 @@ def network_step(
             current, PASSES_MAX + 1, duals.free_variables(current), coarse_intervals(current)
         )
     )
+
+
+def _ratings_first(params: PublicParameters, violations: list[Violation]) -> list[Violation]:
+    """Ignore the direction of the exchange where a rating is exceeded, as it may still turn."""
+    first_rating = 2 * params.bus_count
+    overloaded = {
+        t for kind, t, row_id, _ in violations if kind == "row" and row_id >= first_rating
+    }
+    return [own for own in violations if own[0] != "free" or own[1] not in overloaded]
 
 
 def _comparison_count(active: ActiveSet, free_count: int) -> int:
