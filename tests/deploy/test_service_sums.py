@@ -159,14 +159,16 @@ def test_a_members_claims_change_neither_the_parties_nor_the_group() -> None:
 
 def test_a_late_member_gets_no_second_sum_even_after_all_parties_restart() -> None:
     services = SumServices(NAMES, timeout_s=4.0)
-    inputs = []
+    inputs, sums_kw = [], set()
 
     def keep(sender, send):
         if isinstance(send.message, SlotInput):
             inputs.append((sender, send))
+        if isinstance(send.message, SlotResult) and send.message.values:
+            sums_kw.add(round(1e3 * send.message.values[0]))
         return send
 
-    openings = record_openings(services, keep)
+    services.tamper = keep
     load_plans(services, NAMES[:4])
     services.run(6)
     assert services.inputs["anna"].sums == [15]
@@ -175,7 +177,21 @@ def test_a_late_member_gets_no_second_sum_even_after_all_parties_restart() -> No
     for sender, send in inputs:
         services.send(sender, send)
     services.run(12)
-    assert (services.inputs["emil"].sums, len(openings)) == ([], 1)
+    assert (services.inputs["emil"].sums, sums_kw) == ([], {15})
+
+
+@pytest.mark.parametrize(("first", "second", "sums"), [(4, 5, [15, 15]), (5, 4, [TOTAL_KW])])
+def test_the_sums_of_a_plan_and_its_replan_have_the_same_group(first, second, sums) -> None:
+    """Emil misses one of them, and all parties restart in between."""
+    services = SumServices(NAMES, timeout_s=4.0)
+    load_plans(services, NAMES[:first])
+    services.run(6)
+    services.publish(suffix="-1200")
+    services.start(*services.parties)
+    for name in NAMES[:second]:
+        services.inputs[name].load_plan(f"{DAY}-1200")
+    services.run(10)
+    assert services.inputs["anna"].sums == sums
 
 
 def test_a_site_that_restarts_and_submits_again_gets_the_only_sum() -> None:

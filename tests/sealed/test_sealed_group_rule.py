@@ -7,13 +7,18 @@ import pytest
 
 from tests.support.log_world import entry, settings_of, street
 from tests.support.sealed_days import run_cast, run_day, small
+from veilgrid.community.daily.ports import PlanRequest
 from veilgrid.community.gate_closure import PlanningRun
 from veilgrid.coordination.public.public_day import PublicDay, standalone_plans
 from veilgrid.grid.lindistflow import Limits
+from veilgrid.home.day_files import follows_incomplete_group
 from veilgrid.mpc.messages import Submission
-from veilgrid.node.sealed_roles import plan_group_rule
+from veilgrid.node.health import StatusRegistry
+from veilgrid.node.main import Planner, RunOptions
+from veilgrid.node.sealed_roles import RunObserver, plan_group_rule
 from veilgrid.sealed.iteration.inputs import BID_LABEL, bus_of
 from veilgrid.sealed.messages import TaskOutput
+from veilgrid.sealed.party.task_runner import TaskRunner
 from veilgrid.sealed.scheme import build_machines
 from veilgrid.secret import SeededRandomness
 
@@ -43,6 +48,33 @@ def test_one_home_that_is_left_after_the_bids_is_not_planned(party_count: int) -
     ended = run_cast(cast)
     assert_nothing_is_opened(ended)
     assert "only 1 of the members" in ended.public["reason"]
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True])
+def test_no_replan_follows_a_plan_that_has_lacked_a_members_bid(tmp_path, is_cut_off) -> None:
+    """Its totals would differ from the first plan's by that member's demand."""
+    deployment, alone = street(), standalone_plans(DAY)
+    settings = settings_of(deployment.process[1], deployment)
+    first = dataclasses.replace(settings, planning_run=PlanningRun(0.0, "2026-10-06"))
+    bidders = range(len(DAY.sites) - is_cut_off)
+    cast = build_machines(
+        PublicDay.of(DAY, LIMITS),
+        {bus: DAY.sites[bus] for bus in bidders},
+        {bus: alone[bus] for bus in bidders},
+        SeededRandomness(1),
+        min_group_size=3,
+    )
+    name = next(name for name, own in cast.machines.items() if isinstance(own, TaskRunner))
+    cast.machines[name] = RunObserver(first, cast.machines[name], cast.machines[name])
+    assert run_cast(cast).public["status"] == "converged"
+    replan = PlanningRun(0.0, "2026-10-06", "14:00")
+    assert follows_incomplete_group(settings, replan) == is_cut_off
+    assert not follows_incomplete_group(settings, PlanningRun(0.0, "2026-10-07", "14:00"))
+    if is_cut_off:
+        options = RunOptions(wait_s=0, linger_s=0, keeps_serving=False, out=tmp_path)
+        planner = Planner(lambda: settings, options, StatusRegistry(settings.node, "party"))
+        planner.plan(PlanRequest(run=replan, until_s=0.0))
+        assert planner.result["status"] == "skipped"
 
 
 def test_the_group_is_checked_again_after_an_exclusion() -> None:

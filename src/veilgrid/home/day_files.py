@@ -67,6 +67,7 @@ _PLANS_FOLDER: Final = "plans"
 _SNAPSHOTS_FOLDER: Final = "data"
 NO_PLAN_FILE: Final = ".no-joint-plan"
 """Marks the snapshot of a run in which no joint plan met all limits."""
+_INCOMPLETE_GROUP_FILE: Final = ".incomplete-group"
 _DAY_MINUTES: Final = 1440
 _STATE_AGE_MAX_S: Final = 3600.0
 """A state that was reported longer than this before gate closure is not used."""
@@ -254,6 +255,19 @@ def mark_infeasible(settings: Settings) -> None:
     planning_run = settings.planning_run
     if planning_run and settings.snapshot_folder is not None and settings.me.role == "site":
         settings.state.save(DATA_SNAPSHOTS, b"", f"{planning_run.run_id}/{NO_PLAN_FILE}")
+
+
+def mark_incomplete_group(settings: Settings) -> None:
+    """Record that a run goes on without the bid of a member that has declared."""
+    if (run := settings.planning_run) is not None:
+        settings.state.save(DATA_SNAPSHOTS, b"", f"{run.run_id}/{_INCOMPLETE_GROUP_FILE}")
+
+
+def follows_incomplete_group(settings: Settings, run: PlanningRun) -> bool:
+    """Return whether an earlier run of the same day has been marked so."""
+    state = settings.state
+    earlier = (own for own in state.keys(DATA_SNAPSHOTS) if run.day <= own < run.run_id)
+    return any(state.exists(DATA_SNAPSHOTS, f"{own}/{_INCOMPLETE_GROUP_FILE}") for own in earlier)
 
 
 def controlled_days(settings: Settings) -> dict[str, tuple[Path, Path]]:

@@ -39,6 +39,7 @@ from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.home.day_files import (
     OpenFolder,
     data_warnings,
+    follows_incomplete_group,
     has_joint_plan,
     mark_infeasible,
     snapshot_at_gate_closure,
@@ -413,11 +414,16 @@ class Planner:
             _log.info("%s", notice)
             self._registry.record_absence("ended", notice)
             return PlanResult(1)
-        if request.skip_reason:
-            notice = f"{run.name} is skipped, and the earlier plan stays: {request.skip_reason}"
+        skip_reason = request.skip_reason
+        if not skip_reason and follows_incomplete_group(settings, run):
+            skip_reason = (
+                "a member was missing from the first plan, so this would reveal its demand"
+            )
+        if skip_reason:
+            notice = f"{run.name} is skipped, and the earlier plan stays: {skip_reason}"
             _log.warning("%s", notice)
             self._registry.record_absence("ended", notice)
-            self._write_result(settings, run, folder, "skipped", request.skip_reason)
+            self._write_result(settings, run, folder, "skipped", skip_reason)
             return PlanResult()
         if daily_inputs is None:
             inputs, excluded, warnings = None, {}, tuple(tariff_warnings(settings, run))

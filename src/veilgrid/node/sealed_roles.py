@@ -22,6 +22,7 @@ from veilgrid.community.log.records import is_run_by_operator
 from veilgrid.community.settings import Settings, parties_needed
 from veilgrid.coordination.public.float_bytes import decode_doubles, encode_doubles
 from veilgrid.coordination.public.serialise import pack_public, pack_site
+from veilgrid.home.day_files import mark_incomplete_group
 from veilgrid.ledger.day.client import LedgerMembership
 from veilgrid.ledger.day.messages import ClientRecord
 from veilgrid.ledger.day.replica import DayReplica
@@ -73,18 +74,29 @@ _PROGRESS_PERIOD_S: Final = 30.0
 _log = logging.getLogger("veilgrid.node")
 
 
-class _ProgressLog:
-    """Passes events to a machine, and logs twice a minute how far its planning has come."""
+class RunObserver:
+    """Passes events to a machine, logs its progress, and records if a member's bid is missing.
 
-    def __init__(self, machine: Machine, planner: TaskRunner | SiteGroup) -> None:
+    The record is on the disk before any message of the plan leaves, so this process takes part in
+    no re-plan of that day. Its totals would differ from this plan's by the missing member.
+    """
+
+    def __init__(
+        self, settings: Settings, machine: Machine, planner: TaskRunner | SiteGroup
+    ) -> None:
+        self._settings = settings
         self._machine = machine
         self._planner = planner
         self._logged_s = time.monotonic()
+        self._is_marked = False
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
         effects = list(self._machine.handle(event))
         schedule = self._planner.schedule
+        if not self._is_marked and schedule.lacks_a_bid and schedule.can_plan:
+            mark_incomplete_group(self._settings)
+            self._is_marked = True
         if time.monotonic() - self._logged_s >= _PROGRESS_PERIOD_S and not schedule.status:
             self._logged_s = time.monotonic()
             count_max = schedule.settings.iteration_count_max
@@ -163,13 +175,14 @@ def build_sealed_role(settings: Settings, excluded: Collection[str] = ()) -> Pro
             party = _build_party(settings, day_config, inputs, group_rule, records)
             absent = [bus for bus, node in day_config.groups.items() if node in excluded]
             party.absent_buses = frozenset(absent)
-            return _ProgressLog(party if ledger is None else ReportingParty(party, ledger), party)
+            machine = party if ledger is None else ReportingParty(party, ledger)
+            return RunObserver(settings, machine, party)
         site_records = [record for record in records if not isinstance(record, ClientRecord)]
         group = _build_sites(settings, day_config, inputs, group_rule, site_records)
         if ledger is None:
-            return _ProgressLog(group, group)
+            return RunObserver(settings, group, group)
         recording = RecordingSites(settings.node, group, ledger, settings.signer(), records)
-        return _ProgressLog(recording, group)
+        return RunObserver(settings, recording, group)
 
     def is_end(outcome: Any) -> bool:
         if isinstance(outcome, SiteOutcome):

@@ -204,7 +204,6 @@ class TaskSchedule:
         self.public_parameters = self._initial_params = (
             self.public_parameters.with_tightening_margin(SAFETY_MARGIN_PU)
         )
-        self._closed_ratings = self.public_parameters.closed_ratings(SAFETY_MARGIN_PU)
         self._passes, self._residual = 0, math.inf
         self._changed_at: dict[int, int] = {}
         self._infeasibility_check_count = 0
@@ -239,6 +238,17 @@ class TaskSchedule:
         in vain until its last pass.
         """
         return not (self.group_rule.problem(self.excluded) or self._closed_ratings)
+
+    @property
+    def lacks_a_bid(self) -> bool:
+        """True if a member of the group has sent no valid bid, so that no total includes it."""
+        members = self.group_rule.members
+        return bool(self.absent) and any(not self.absent.isdisjoint(buses) for buses in members)
+
+    @property
+    def _closed_ratings(self) -> list[tuple[int, int]]:
+        """The ratings without room, which the margin for losses may also have used up."""
+        return self.public_parameters.closed_ratings(SAFETY_MARGIN_PU)
 
     @property
     def fallback_buses(self) -> tuple[int, ...]:

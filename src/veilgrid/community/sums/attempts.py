@@ -158,10 +158,10 @@ class PartySlot(ABC):
             release=self._release,
         )
 
-    def _lock(self, digest: bytes, end_s: float) -> None:
+    def _lock(self, slot: Slot, digest: bytes, end_s: float) -> None:
         context = self._context
         try:
-            is_free = acquire_lock(context.state, self._slot, digest, context.clock(), end_s)
+            is_free = acquire_lock(context.state, slot, digest, context.clock(), end_s)
         except StateError as error:
             context.status.set_failure("sums", str(error))
             raise RunAborted(str(error)) from None

@@ -232,7 +232,7 @@ class LiveSlot(PartySlot):
         query = self._terms.query
         inputs = SignalInputs(copies[0], copies[1], copies[2], choice.weights, choice.unreliable)
         digest = digest_of((query, choice))
-        lock = partial(self._lock, digest, self.end_s)
+        lock = partial(self._lock, self._slot, digest, self.end_s)
         return Prepared(digest, lock, partial(compute_signal, mpc, query, inputs))
 
     def _release(self, outcome: SignalResult) -> list[Effect]:

@@ -8,7 +8,7 @@ from veilgrid.community.sums.health import SumHealth
 from veilgrid.community.sums.live_slot import GroupState, LiveSlot
 from veilgrid.community.sums.messages import Slot, SlotInput, SlotResult, SumMessage
 from veilgrid.community.sums.party_slots import PartySlots
-from veilgrid.community.sums.plan_slot import PlanSlot
+from veilgrid.community.sums.plan_slot import DaySumSlot, PlanSlot
 from veilgrid.errors import VeilgridError
 from veilgrid.machine import Effect, NodeId
 
@@ -71,7 +71,8 @@ class PartySums(PartySlots[PartySlot]):
             if is_current and (live_terms := schedule.live_terms(slot)):
                 return LiveSlot(party, slot, live_terms, self._group, self._reliability)
         elif self._may_try(slot, now_s) and (plan_terms := schedule.plan_terms(slot, now_s)):
-            return PlanSlot(party, slot, plan_terms)
+            kind = DaySumSlot if slot.kind == "day" else PlanSlot
+            return kind(party, slot, plan_terms)
         return None
 
     def _may_try(self, slot: Slot, now_s: float) -> bool:

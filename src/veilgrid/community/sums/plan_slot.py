@@ -8,6 +8,7 @@ import msgspec
 
 from veilgrid.community.runner import Prepared
 from veilgrid.community.sums.attempts import PartyContext, PartySlot, digest_of, snapshot
+from veilgrid.community.sums.locks import locked_inputs
 from veilgrid.community.sums.messages import Slot, SlotResult
 from veilgrid.community.sums.schedule import PlanTerms, SlotTerms
 from veilgrid.errors import RunAborted
@@ -68,7 +69,7 @@ class PlanSlot(PartySlot):
 
     def _lock_inputs(self, digest: bytes, inputs: Mailbox, parameters: list[int]) -> None:
         """Lock the slot, and offer exactly these inputs to every further attempt."""
-        self._lock(digest, self._terms.end_s)
+        self._lock(self._slot, digest, self._terms.end_s)
         self._inputs = snapshot(inputs, inputs.computing_parties)
         self._parameters = parameters
         self._is_locked = True
@@ -96,3 +97,27 @@ class PlanSlot(PartySlot):
     def _answer(self, site: NodeId, result: SlotResult) -> Send:
         is_counted = site in self._counted
         return Send(site, result if is_counted else msgspec.structs.replace(result, values=()))
+
+
+class DaySumSlot(PlanSlot):
+    """The day-ahead sums of a plan. All those of one day have the same group.
+
+    Otherwise the difference between two of them would be the forecast of whoever is in only one.
+    """
+
+    def __init__(self, context: PartyContext, slot: Slot, terms: SlotTerms) -> None:
+        self._group_slot = Slot(slot.kind, 0, f"the group of {slot.run_id[:10]}")
+        locked = locked_inputs(context.state, self._group_slot)
+        self._group = None if locked is None else msgspec.msgpack.decode(locked, type=list[str])
+        super().__init__(context, slot, terms)
+
+    def on_input(self, sender: NodeId, submission: Submission) -> list[Effect]:
+        """Ignore the input of a site that has missed the day's first sums."""
+        if self.result is None and self._group is not None and sender not in self._group:
+            return []
+        return super().on_input(sender, submission)
+
+    def _lock_inputs(self, digest: bytes, inputs: Mailbox, parameters: list[int]) -> None:
+        group = msgspec.msgpack.encode(sorted(inputs.received))
+        self._lock(self._group_slot, group, self._terms.end_s)
+        super()._lock_inputs(digest, inputs, parameters)
