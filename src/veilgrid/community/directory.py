@@ -12,11 +12,12 @@ from collections.abc import Iterable
 from datetime import date
 from typing import Final, NamedTuple
 
+from veilgrid.community.daily.billing_calendar import access_end_day
 from veilgrid.community.daily.messages import DailyInputs, OperatorInputs
 from veilgrid.community.daily.store import load_record, run_deployment
 from veilgrid.community.log.folder import settings_on
 from veilgrid.community.log.port import Log
-from veilgrid.community.log.records import TOPIC_RULES, is_run_by_operator
+from veilgrid.community.log.records import is_run_by_operator
 from veilgrid.community.log.view import LogState, add_days
 from veilgrid.community.settings import DeploymentFile, ProcessEntry, Settings
 from veilgrid.community.state import DAILY_INPUTS
@@ -31,8 +32,6 @@ __all__ = ["Directory", "RecordedDay", "is_run_by_operator", "member_buses"]
 _KEY: Final = re.compile("[0-9a-f]{64}")
 _BYTES_PER_BUS_MAX: Final = 16_000_000
 """A site's longest message is its input to a bill: 0.1 MB for a month of one meter."""
-FORMER_MEMBER_DAYS: Final = TOPIC_RULES["bill"].days_back
-"""A former member keeps its links for as long as the log can hold a bill that concerns it."""
 
 
 class RecordedDay(NamedTuple):
@@ -177,10 +176,6 @@ class Directory:
         """Return the former members whose last bill can no longer be corrected."""
         if (state := self._state) is None:
             return set()
-        oldest = add_days(state.today, -FORMER_MEMBER_DAYS)
-        return {
-            node
-            for node, member in state.members.items()
-            # Who had left before the founding has no real last day in the log.
-            if member.end_day and max(member.end_day, state.founded_day) < oldest
-        }
+        today = date.fromisoformat(state.today)
+        ends = {node: access_end_day(state, member) for node, member in state.members.items()}
+        return {node for node, end in ends.items() if end is not None and end <= today}

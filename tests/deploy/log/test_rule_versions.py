@@ -18,7 +18,8 @@ from tests.support.log_world import (
     street,
 )
 from veilgrid.community import deployment_file, gate_closure
-from veilgrid.community.directory import FORMER_MEMBER_DAYS, Directory
+from veilgrid.community.daily.billing_calendar import COLLECTION_DAYS
+from veilgrid.community.directory import Directory
 from veilgrid.community.log import records
 from veilgrid.community.log.log_settings import LogSettings
 from veilgrid.community.log.records import (
@@ -142,7 +143,7 @@ def test_only_approved_changes_give_links_and_a_former_member_loses_its_own() ->
     log.execute("anna", Leave())
     assert members_with_links() == {"anna", "ben"}
     log.execute("party-2", Propose(join("cara")))
-    for days, expected in ((FORMER_MEMBER_DAYS + 1, {"anna"}), (1, set())):
+    for days, expected in ((COLLECTION_DAYS, {"anna"}), (1, set())):
         now_s += days * 86_400
         log.execute("party-1", Tick())
         assert members_with_links() == {"ben", "cara"} | expected

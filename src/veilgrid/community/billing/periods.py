@@ -19,6 +19,7 @@ from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, Member
 from veilgrid.community.billing.bill_messages import SLOT_COUNT, Account, BillJob
 from veilgrid.community.billing.contracts import load_contracts, with_contracts
 from veilgrid.community.billing.member_details import with_member_details
+from veilgrid.community.daily.billing_calendar import CORRECTION_DAYS, calendar_period
 from veilgrid.community.daily.billing_rules import billing_rules, billing_settings
 from veilgrid.community.daily.calendar import horizon_on, source_intervals
 from veilgrid.community.daily.charter_values import amount_texts, stored_values, values_on
@@ -40,8 +41,6 @@ from veilgrid.machine import NodeId
 
 MISSED_DAYS_MAX: Final = 7
 """The prices of a day are used for at most this many missed days after it."""
-_CORRECTION_DAYS: Final = {"month": (30, 90), "week": (14, 60), "day": (7, 45)}
-"""The days after a period's end on which it can be corrected."""
 _WAIT_MIN_S: Final = 1020.0
 """A meter may report the last interval of a period this late."""
 _MANUAL_BILLING_ADVICE: Final = "bill it with `veilgrid bill`"
@@ -77,7 +76,7 @@ class Period(NamedTuple):
             return math.inf
         deployment = self.deployment
         wait = timedelta(seconds=max(3600 * deployment.billing_wait_hours, _WAIT_MIN_S))
-        days = (0, *_CORRECTION_DAYS[deployment.billing_period])[index]
+        days = (0, *CORRECTION_DAYS[deployment.billing_period])[index]
         end = datetime.combine(self.end, time(), ZoneInfo(deployment.zone))
         return (end + max(timedelta(days), wait + timedelta(index))).timestamp()
 
@@ -92,13 +91,7 @@ class _Prices(NamedTuple):
 
 def period_of(deployment: DeploymentFile, day: date) -> Period:
     """Return a day's calendar period: its month, its week from Monday, or the day itself."""
-    if deployment.billing_period == "month":
-        first = day.replace(day=1)
-        return Period(first, (first + timedelta(31)).replace(day=1), deployment)
-    if deployment.billing_period == "week":
-        monday = day - timedelta(day.weekday())
-        return Period(monday, monday + timedelta(7), deployment)
-    return Period(day, day + timedelta(1), deployment)
+    return Period(*calendar_period(deployment.billing_period, day), deployment)
 
 
 def recent_periods(log: LogState, today: date) -> Iterator[Period]:
