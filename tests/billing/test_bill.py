@@ -54,6 +54,14 @@ def files(tmp_path):
     return [tmp_path / "readings_kwh.csv", "--tariff", tmp_path / "tariff.csv"]
 
 
+def test_statements_can_be_written_in_german(files, tmp_path):
+    options = ["--community-price", PRICE, "--out", tmp_path / "bills", "--language", "de"]
+    _, result = invoke(bill_command, *files, *options, "--json")
+    page = (tmp_path / "bills/2026-06/statements/2026-06-003_cafe.html").read_text("utf-8")
+    assert f"{result['members'][2]['total']:.2f} EUR".replace(".", ",") in page
+    assert "1. Juni 2026 bis 30. Juni 2026" in page
+
+
 def test_the_worked_bill_of_the_manual(files, tmp_path):
     fees = ["--network-fee", "2 ct/kWh", "--membership-fee", "1 EUR", "--vat", 20]
     arguments = [*files, "--community-price", PRICE, *fees, "--out", tmp_path / "bills"]

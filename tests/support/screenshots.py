@@ -23,7 +23,7 @@ from tests.support.browser import SCREENS, Householder, User, chromium
 from tests.support.home_assistant_mock import TOKEN, HomeAssistantMock
 from tests.support.mock_server import Clock
 
-PHONE, DESKTOP, GAP = SCREENS[1], (1280, 830), 12
+PHONE, DESKTOP, GAP = SCREENS[1], (1280, 810), 12
 
 
 def capture(user: User, size: tuple[int, int]) -> Image.Image:
@@ -39,7 +39,7 @@ def save(path: Path, *pictures: Image.Image) -> None:
     row = Image.new("RGB", ((width + GAP) * len(pictures) - GAP, height), "silver")
     for number, picture in enumerate(pictures):
         row.paste(picture, ((width + GAP) * number, 0))
-    row.quantize(128, Image.Quantize.FASTOCTREE).save(path, optimize=True)
+    row.quantize(256, Image.Quantize.MEDIANCUT).save(path, optimize=True)
 
 
 def capture_demo(user: User, out: Path) -> None:

@@ -201,7 +201,9 @@ def test_each_risky_rule_has_a_warning_in_plain_words(community):
     deployment = community.state().deployment_on(community.state().today)
     risky = {"hosted_members": ("home-4",), "substation_meter": "site-1", "signal_noise_kw": 0.0}
     risky |= {"partial_meter_files": True, "compare_offers": True, "signal_period_s": 1.0}
-    assert RISKS.keys() - risky.keys() == {"members.csv", "attested"}, "the terms name the table"
+    assert RISKS.keys() - risky.keys() == {"members.csv", "attested"}, (
+        "the first is a risk of a change"
+    )
     usual = visibility(deployment, None, "en").warnings
     for key, value in risky.items():
         changed = visibility(msgspec.structs.replace(deployment, **{key: value}), None, "en")

@@ -7,6 +7,7 @@ after which a different result becomes a correction. A bill's ``remarks`` are it
 
 import json
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +28,7 @@ from veilgrid.cli.billing.questions import with_answers
 from veilgrid.cli.billing.tariff_options import tariff_options
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.errors import InputError
+from veilgrid.i18n.formats import LANGUAGES
 from veilgrid.invoicing import extra
 from veilgrid.invoicing.closing import ClosingResult, InvoiceOptions, close_and_invoice
 from veilgrid.invoicing.issuing import check_details
@@ -142,6 +144,12 @@ _FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
     "period before is missing.",
 )
 @document_options
+@click.option(
+    "--language",
+    type=click.Choice(LANGUAGES),
+    default="en",
+    help="Language of the HTML statements and accounts. Default: en.",
+)
 @click.option("--no-invoices", is_flag=True, help="Write statements only, and issue no invoices.")
 @click.option("--seed", type=int, help="With --parties: run reproducibly in one process.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
@@ -154,6 +162,7 @@ def bill(
     due_days: int,
     same_person: tuple[str, ...],
     no_invoices: bool,
+    language: str,
     **options: Any,
 ) -> int:
     """Bill the members of an energy community from their meter readings.
@@ -191,7 +200,7 @@ def bill(
         closing = close_and_invoice(
             result,
             out,
-            render_files,
+            partial(render_files, language=language),
             None if no_invoices else invoicing,
             change_terms=change_terms,
             confirm_missing=options["confirm_missing"],

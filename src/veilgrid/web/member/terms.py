@@ -6,6 +6,7 @@ import msgspec
 from msgspec.structs import replace
 
 from veilgrid.admin.terms import Prices, Terms, community_terms
+from veilgrid.community.deployment_file import MEMBERS_FILE
 from veilgrid.community.log.records import Charter
 from veilgrid.community.log.view import LogState, add_days
 from veilgrid.i18n.catalogue import translate
@@ -77,10 +78,27 @@ def describe_rule_change(log: LogState, start: str, language: str) -> RuleChange
             for term in describe_terms(new, language)
             if term.value != earlier.get(term.label)
         ],
-        warnings=[warning for warning in new_warnings if warning not in old_warnings],
+        warnings=[warning for warning in new_warnings if warning not in old_warnings]
+        + [translate(language, risk) for risk in _risks(*map(log.charter_on, days))],
         has_other_changes=_differs_otherwise(*map(log.charter_on, days)),
         approved_by=list(dict.fromkeys(organisations.get(node) or node for node in approvers)),
     )
+
+
+def _risks(old: Charter, new: Charter) -> Iterator[Notice]:
+    """Yield the risks that lie in the change itself, and not in the rules after it."""
+    if any(party not in old.parties for party in new.parties):
+        yield make_notice(
+            "new_parties",
+            "The computing parties change. Your data are private only if the organisations that "
+            "run them are independent.",
+        )
+    if old.files.get(MEMBERS_FILE) != new.files.get(MEMBERS_FILE):
+        yield make_notice(
+            "new_contracts",
+            "The members' contracts change. A contract that holds for only a short time can reveal "
+            "single readings.",
+        )
 
 
 def _differs_otherwise(old: Charter, new: Charter) -> bool:
