@@ -63,10 +63,10 @@ RESERVE_VALUE: Final = 1.0
 It exceeds the usual differences between prices, so the tariff does not use up the reserve.
 """
 
-PEAK_RESERVE_VALUE: Final = 0.15
+PEAK_RESERVE_VALUE: Final = 0.3
 """The same against the site's peak charge, whose risk its error samples already price.
 
-It just exceeds the losses of a cycle, so a battery is filled for a peak even at a flat price.
+It exceeds the losses and the wear of a cycle, so a battery is filled even at a flat price.
 """
 
 
@@ -159,10 +159,11 @@ def make_policy(
     # The capacity that comes and goes is that of cars, whose charging can yield to a limit.
     stationary = sums[2].min()
     inflexible = sums[0] - (sums[2] - stationary) / CAPACITY_HOURS_MAX
+    generation = model.load_p - model.baseline
     outlook = _Outlook(
         site=own[0],
         site_errors=deviations,
-        site_stressed=stressed_demand(own[0], hours),
+        site_stressed=stressed_demand(own[0] + generation, hours) - generation,
         community=sums[0],
         community_errors=deviations * scale,
         community_stressed=stressed_demand(inflexible, hours),
