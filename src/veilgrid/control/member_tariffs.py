@@ -65,13 +65,13 @@ def with_member_tariffs(
     return replace(scenario, contracts=tuple(contracts.values()))
 
 
-def with_supplier_prices(
+def with_stated_rates(
     scenario: AnyScenario, public: ScenarioData, buses: Collection[str]
 ) -> AnyScenario:
-    """Copy the suppliers' prices of some buses from a scenario of the same day, unless stated."""
+    """Copy the members' own rates at some buses from a scenario of the same day, unless stated."""
     contracts = {str(contract.bus): contract for contract in scenario.contracts}
     for source in (contract for contract in public.contracts if contract.bus in buses):
-        for field in ("supplier_buy", "supplier_sell"):
+        for field in _FIELDS.values():
             contract = contracts.get(source.bus, Contract(bus=source.bus))
             if getattr(source, field) is not None and getattr(contract, field) is None:
                 contracts[source.bus] = replace(contract, **{field: getattr(source, field)})

@@ -25,15 +25,11 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId, Floats
 from veilgrid.grid.site import Site
 
-CONTROL_RATES: Final = (
-    *("received_price", "supplied_price", "sharing_fee"),
-    *("vat_percent", "credit_vat_percent"),
-)
-"""The fields of :class:`Contract` that only live control uses. No scenario file has them."""
 CONTRACT_PRICES: Final = (
     *("buy", "sell", "import_fee", "export_fee"),
     *("supplier_buy", "supplier_sell"),
-    *CONTROL_RATES,
+    *("received_price", "supplied_price", "sharing_fee"),
+    *("vat_percent", "credit_vat_percent"),
 )
 """The fields of :class:`Contract` that are series of prices or tax rates."""
 

@@ -13,7 +13,6 @@ price includes VAT, as on the supplier's bill.
 
 import math
 import re
-from collections.abc import Collection
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
@@ -23,17 +22,14 @@ import numpy as np
 from veilgrid.billing.terms_input import currency_of, parse_amount
 from veilgrid.community.settings import Settings
 from veilgrid.community.state import SUPPLIER_PRICES
-from veilgrid.control.member_tariffs import with_supplier_prices
+from veilgrid.control.member_tariffs import with_stated_rates
 from veilgrid.errors import InputError
-from veilgrid.grid.contract import CONTROL_RATES, Contract
+from veilgrid.grid.contract import Contract
 from veilgrid.grid.network import BusId, Floats
 from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.i18n.notices import Notice, as_finding, make_notice
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.scenario.tariff.formula import UNUSUAL_PRICE_PER_KWH
-
-CONTROL_RATES_FILE: Final = ".control-rates"
-"""The file of a snapshot with the rates from the charter that no scenario file can hold."""
 
 _DAY_MINUTES: Final = 1440
 _TIME: Final = r"([01]?\d|2[0-3]|24(?=:00)):([0-5]\d)"
@@ -84,7 +80,7 @@ def with_own_prices(
     """Return a day with the suppliers' prices of the process's sites, net of VAT.
 
     A price from the page precedes one in ``contracts.csv``, and that one in the charter's
-    ``public`` scenario.
+    ``public`` scenario, which also has the sites' own rates for shared energy and VAT.
 
     Raises
     ------
@@ -110,32 +106,7 @@ def with_own_prices(
             changes: dict[str, Any] = {f"supplier_{side}": per_mwh}
             contracts[bus] = replace(contract, **changes)
     scenario = replace(scenario, contracts=tuple(contracts.values()))
-    return scenario if public is None else with_supplier_prices(scenario, public, settings.me.buses)
-
-
-def encode_control_rates(public: ScenarioData, buses: Collection[str]) -> bytes:
-    """Return the content of :data:`CONTROL_RATES_FILE` for some buses of the charter's scenario."""
-    rates = {
-        str(contract.bus): {
-            name: series.tolist()
-            for name in CONTROL_RATES
-            if (series := getattr(contract, name)) is not None
-        }
-        for contract in public.contracts
-        if contract.bus in buses
-    }
-    return msgspec.msgpack.encode({bus: own for bus, own in rates.items() if own})
-
-
-def with_control_rates(scenario: Scenario, content: bytes | None) -> Scenario:
-    """Add the rates of :func:`encode_control_rates` to the contracts of a day."""
-    if content is None:
-        return scenario
-    contracts = {str(contract.bus): contract for contract in scenario.contracts}
-    for bus, own in msgspec.msgpack.decode(content, type=dict[str, dict[str, list[float]]]).items():
-        changes: dict[str, Any] = {name: np.array(series) for name, series in own.items()}
-        contracts[bus] = replace(contracts.get(bus, Contract(bus=BusId(bus))), **changes)
-    return replace(scenario, contracts=tuple(contracts.values()))
+    return scenario if public is None else with_stated_rates(scenario, public, settings.me.buses)
 
 
 def _currency(settings: Settings) -> str:
