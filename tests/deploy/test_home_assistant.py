@@ -313,6 +313,7 @@ def test_a_failed_setup_says_what_to_do_and_writes_nothing(member, ha, monkeypat
         ("battery.normal=select.gone:Auto",): "select.gone is unavailable",
         ("battery.normal=number.setpoint",): "needs a value",
         ("battery.normal=number.setpoint:6000",): "takes values from -5000 to 5000",
+        ("battery.hold=?number.small:0", *PICKS): "before the mode that hides it",
         PICKS[:2]: "no way back to its own control",
         PICKS[1:]: "too few entities",
         ("battery.setpoint=number.small", PICKS[2]): "covers 0.0 to 5.0 kW, but battery needs -5.0",

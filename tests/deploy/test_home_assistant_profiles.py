@@ -277,6 +277,19 @@ def test_a_release_is_written_although_the_entities_do_not_show_the_command_yet(
         assert commander.keep({}, 2, step_s=1) == [-2.0, 0.8]
 
 
+def test_limits_are_restored_when_an_inverter_returns_that_was_away_at_the_release(member, ha):
+    device = stand_ins.SolarEdge(ha)
+    before = dict(device.values)
+    set_up(member, ha, "battery.profile=solaredge")
+    with contextlib.closing(Commander(member, ha)) as commander:
+        assert commander.keep({"battery": Order("power", 0.3)}, 90)[-1] == 0.3
+        device.readings = lambda: dict.fromkeys(device.values, "unavailable")
+        commander.keep({"battery": Order("power", 0.3)}, 60)
+        del device.readings
+        commander.keep({}, 60)
+    assert settings_left(device, before) == set()
+
+
 def test_a_setting_that_the_member_has_changed_is_not_overwritten(member, ha) -> None:
     device = stand_ins.Deye(ha)
     set_up(member, ha, "battery.profile=deye")

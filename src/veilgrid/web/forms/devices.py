@@ -46,7 +46,6 @@ from veilgrid.web.forms.fields import findings_of, number_of, text_of
 from veilgrid.web.rendering import home_of, host_state, render_page, state_of
 
 _PICK: Final = "pick:"
-_CAR: Final = "car"
 _POWER: Final = make_notice("field_power", "The power")
 _BATTERY_FIELDS: Final = {
     "battery_kw": _POWER,
@@ -175,7 +174,7 @@ def _connect(settings: Settings, form: FormData, now_s: float) -> SetupResult:
 def _car_cells(form: FormData, bus: str) -> dict[str, str]:
     energy_label = make_notice("field_energy", "The energy")
     return {
-        "device": _CAR,
+        "device": "car",
         "bus": bus,
         "kind": "ev_charger",
         "charge_max_kw": f"{number_of(form, 'car_kw', _POWER, _RATING_MAX):g}",
@@ -194,8 +193,6 @@ def _picks(form: FormData, kinds: Mapping[str, str]) -> tuple[str, ...]:
             continue
         name, role, value = split_pick(f"{field.removeprefix(_PICK)}={str(entry).strip()}")
         if role in action_roles(kinds.get(name, "")) and text_of(form, f"{_PICK}{name}.profile"):
-            value = ""
-        if name == _CAR and name not in kinds:  # It is chosen in the form that would add the car.
             value = ""
         # The form of the connection does not show earlier picks, so its empty fields remove none.
         if value or action != "connect":

@@ -36,7 +36,8 @@ def control_problems(
     if ratings.interface == "none":
         yield make_notice(
             "ha_control_excluded",
-            "{name} has live_control = none. Change that in devices.csv, or choose no commands.",
+            "{name} has its live control turned off. Change that in your table of devices, or "
+            "choose no commands.",
             name=name,
         )
     if all(action.is_conditional for action in device.actions.get("normal", ())):

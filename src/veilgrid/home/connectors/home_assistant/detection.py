@@ -86,7 +86,7 @@ class RegistryEntry(msgspec.Struct, frozen=True):
 
     entity_id: str
     platform: str
-    unique_id: str | int
+    unique_id: object
     config_entry_id: str | None = None
     device_id: str | None = None
     disabled_by: str | None = None

@@ -60,6 +60,15 @@ def with_own_values(
         A value is not known, or a profile's device is not under its own control.
     """
     added = tuple(Action(entity, is_restored=True) for entity in unrestored_numbers(device))
+    conditional = {a.entity for own in device.actions.values() for a in own if a.is_conditional}
+    if misplaced := tuple(action.entity for action in added if action.entity in conditional):
+        notice = make_notice(
+            "ha_conditional_number",
+            "{entities} cannot be set back at the end of a release. Pick each with its value for "
+            "the role normal, before the mode that hides it.",
+            entities=misplaced,
+        )
+        raise InputError([as_finding(notice, name)])
     commanded = _commanded_entities(earlier, states)
     actions = {
         role: tuple(

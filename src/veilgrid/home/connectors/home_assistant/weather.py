@@ -1,10 +1,11 @@
 """The solar forecast of Home Assistant's Energy dashboard, and the outdoor temperature."""
 
 import contextlib
+import logging
 import math
 import time
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import datetime
 from typing import Any, Final
 
@@ -15,14 +16,25 @@ from veilgrid.home.connectors.session import Span, Weather
 
 _QUARTER_S: Final = 900
 _MEASURED_S: Final = 1800
-_UNREADABLE: Final = (CallFailed, KeyError, TypeError, ValueError)
-"""A forecast comes from another integration, whose faults must not end the connection."""
+_SPAN_MAX_S: Final = 14 * 24 * HOUR_S
+_log = logging.getLogger("veilgrid.node")
+
+
+@contextlib.contextmanager
+def _optional(subject: str) -> Iterator[None]:
+    """Go on without a forecast that its integration lacks or has garbled."""
+    try:
+        yield
+    except CallFailed as error:
+        _log.debug("there is no %s: %s", subject, error)
+    except (AttributeError, KeyError, TypeError, ValueError) as error:
+        _log.warning("Home Assistant's %s is ignored, since it is unreadable: %r", subject, error)
 
 
 def read_weather(client: Client, outdoor_entity: str) -> Weather:
     """Return what Home Assistant has; a part that it lacks is empty."""
     solar_kw: list[Span] = []
-    with contextlib.suppress(*_UNREADABLE):
+    with _optional("solar forecast"):
         solar_kw = solar_spans(client.call("energy/solar_forecast"))
     state = client.states.get(outdoor_entity)
     return Weather(solar_kw, _outdoor_spans(client, outdoor_entity, state) if state else [])
@@ -38,7 +50,7 @@ def solar_spans(forecasts: Mapping[str, Any]) -> list[Span]:
     if not series or not all(series):
         return []
     first_s = max(min(kw) for kw in series)
-    last_s = min(max(kw) for kw in series)
+    last_s = min(first_s + _SPAN_MAX_S, *(max(kw) for kw in series))
     return [
         Span(start_s, start_s + _QUARTER_S, sum(kw.get(start_s, 0.0) for kw in series))
         for start_s in range(first_s, last_s + 1, _QUARTER_S)
@@ -69,7 +81,7 @@ def _outdoor_spans(client: Client, entity: str, state: EntityState) -> list[Span
     present = state.attributes.get("temperature") if is_weather else state.number
     start_s = time.time() // _MEASURED_S * _MEASURED_S
     spans = []
-    with contextlib.suppress(*_UNREADABLE):
+    with _optional("outdoor temperature"):
         if present is not None:
             spans.append(Span(start_s, start_s + _MEASURED_S, to_celsius(float(present), unit)))
         known_s = spans[0].end_s if spans else start_s

@@ -47,10 +47,15 @@ class Writer:
             action, kw = self._pending[0]
             if is_available(action.entity, states):
                 self._write(action, kw)
-            elif self._waits or not action.is_conditional:
+            elif self._waits or not action.is_conditional or not self._is_online():
                 return action.entity
             self._pending.popleft()
         return ""
+
+    def _is_online(self) -> bool:
+        """Return whether only the device's mode can be why a conditional entity is unavailable."""
+        others = [action for action, _ in self._pending if not action.is_conditional]
+        return all(is_available(action.entity, self._client.states) for action in others)
 
     def _write(self, action: Action, kw: float) -> None:
         states = self._client.states
