@@ -380,7 +380,7 @@ def test_a_founding_party_sees_what_it_approves(installed: Path, tmp_path: Path)
         veilgrid("join", coop, tmp_path / "forged")
     (dso / "deployment.toml").write_text(f"signal_noise_kw = 0.0\n{original}")
     output = veilgrid("join", coop, write_bundles(dso)[1])
-    assert "has set signal_noise_kw: 0.5 -> 0.0; a lower value" in output
+    assert "has set signal_noise_kw to 0.0; a lower value" in output
     assert "each is real:\n  site anna-site for home-1 with the key" in output
 
 

@@ -179,8 +179,18 @@ def differences(old: Charter, new: Charter) -> Iterator[str]:
 def risky_rules(deployment: DeploymentFile) -> list[str]:
     """Return a line for each rule that protects the members less than its default does."""
     default = DeploymentFile(format=deployment.format, name="", process=())
-    changes = _changed_rules(default, msgspec.structs.replace(deployment, attested=False))
-    return [printable(f"{line}; {risk}") for line, risk in changes if risk]
+    defaults = flat_rules(default)
+    lines = []
+    for key, value in flat_rules(msgspec.structs.replace(deployment, attested=False)).items():
+        if value != defaults.get(key) and (risk := _risk(key, defaults.get(key), value)):
+            text = ", ".join(value) if isinstance(value, list) else _json(value)
+            lines.append(printable(f"{key} to {text}; {risk}"))
+    return lines
+
+
+def _risk(key: str, before: Any, value: Any) -> str:
+    is_lowered = key in ("degree", *SAFER_WHEN_HIGHER) and (value or 0) < (before or 0)
+    return "a lower value protects the members less" if is_lowered else RISKS.get(key, "")
 
 
 def _changed_rules(old: DeploymentFile, new: DeploymentFile) -> Iterator[tuple[str, str]]:
@@ -188,9 +198,7 @@ def _changed_rules(old: DeploymentFile, new: DeploymentFile) -> Iterator[tuple[s
     old_rules, new_rules = flat_rules(old), flat_rules(new)
     for key in old_rules | new_rules:
         if (value := new_rules.get(key)) != (before := old_rules.get(key)):
-            is_lowered = key in ("degree", *SAFER_WHEN_HIGHER) and (value or 0) < (before or 0)
-            risk = "a lower value protects the members less" if is_lowered else RISKS.get(key, "")
-            yield f"{key}: {_json(before)} -> {_json(value)}", risk
+            yield f"{key}: {_json(before)} -> {_json(value)}", _risk(key, before, value)
 
 
 def _differences_by_subject(old: Charter, new: Charter) -> Iterator[tuple[str, list[str]]]:
