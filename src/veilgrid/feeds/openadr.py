@@ -309,7 +309,8 @@ def _intervals(event: Any, shift: float) -> Iterator[tuple[datetime, float, Any]
     spread_s = 0.0
     default = event.get("intervalPeriod") or {}
     previous: tuple[datetime, float] | None = None
-    for interval, following in pairwise([*event["intervals"], {}]):
+    intervals: list[Any] = [*event["intervals"], {}]
+    for interval, following in pairwise(intervals):
         period = interval.get("intervalPeriod") or {}
         if period.get("start") and not _is_now(period["start"]):
             start = parse_time(period["start"])
