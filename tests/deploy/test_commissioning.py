@@ -72,8 +72,12 @@ class Device:
 
 
 class Bench:
-    def __init__(self, member: Path, device: Device, row: dict, **link: object) -> None:
+    def __init__(
+        self, member: Path, device: Device, row: dict, table: str = "", **link: object
+    ) -> None:
         self.settings, self.device = settings_of(member), device
+        if table:
+            (self.settings.owner_folder / f"{table}_kw.csv").write_text("time,device\n00:00,1\n")
         add_device(self.settings.owner_folder, {"device": "device", "bus": "home-2"} | row)
         linked = {"device": LinkedDevice(**{"kind": row["kind"], "interface": "power"} | link)}
         self.connection = Connection(
@@ -221,6 +225,21 @@ def test_a_charger_is_tested_when_a_car_charges(member, fault, interface) -> Non
         (_, least), (stopped_s, stop), (released_s, _) = device.sent[1:]
         assert (least.kw, stop.kw) == (pytest.approx(-4.14), 0.0)
         assert released_s - stopped_s >= 300, "the charger has its shortest rest"
+
+
+@pytest.mark.parametrize("fault", ["", "deaf"])
+@pytest.mark.parametrize(
+    ("row", "table", "own_kw", "interface"),
+    [
+        ({"kind": "pv", "p_max_kw": "8"}, "available", 4.0, "power"),
+        ({"kind": "heat_pump", "p_max_kw": "3"}, "heat", -2.0, "power"),
+        ({"kind": "heat_pump", "p_max_kw": "3"}, "heat", -2.0, "sg_ready"),
+    ],
+)
+def test_other_devices_are_reduced_and_stopped(member, row, table, own_kw, interface, fault):
+    bench = Bench(member, Device(fault, own_kw=own_kw), row, table, interface=interface)
+    assert bench.run(2400) == ("none" if fault else interface)
+    assert bench.device.sent[-1][1] == NORMAL
 
 
 def test_a_connection_of_an_earlier_release_is_controlled_with_a_notice(member) -> None:

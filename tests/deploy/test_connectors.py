@@ -11,6 +11,7 @@ from zoneinfo import ZoneInfo
 
 import numpy as np
 import pytest
+from msgspec.structs import replace
 
 from tests.support.community import veilgrid
 from tests.support.connected_home import (
@@ -26,7 +27,7 @@ from tests.support.connector_mocks import EvccMock
 from tests.support.mock_server import Clock
 from veilgrid.cli.deploy.connect import connect
 from veilgrid.community.settings import Settings
-from veilgrid.control.clearing import CURVE_LENGTH
+from veilgrid.control.clearing import BUY_POSITION, CURVE_LENGTH, SELL_POSITION
 from veilgrid.errors import InputError
 from veilgrid.home.add_device import add_device
 from veilgrid.home.connectors.abilities import load_results, with_new_test
@@ -220,6 +221,7 @@ def test_what_a_plan_does_not_know_leaves_the_battery_alone(member, evcc, load, 
         if unknown:
             assert (offered_kw, evcc.changes) == (0.0, [])
             assert f"does not know {unknown}. Control begins" in warning
+            assert home.controller.site_reports()["home-2"].notices[-1].code == "unknown_forecast"
         else:
             assert (offered_kw > 3.0, evcc.device_mode, warning) == (True, "holdcharge", "")
 
@@ -268,6 +270,25 @@ def test_the_test_finds_out_whether_a_battery_has_holdcharge(member, evcc, drive
         assert "device_not_following" not in home.status.warnings
         live(home, evcc, 420, SURPLUS)
         assert evcc.device_mode == "charge", "its other modes stay in use"
+
+
+@pytest.mark.parametrize("origin", ["none", "column", "connector"])
+def test_commands_keep_the_least_time_that_a_device_states(member, evcc, origin) -> None:
+    settings = settings_of(member)
+    row = {"device": "battery", "bus": "home-2", "kind": "battery", "energy_max_kwh": "10"}
+    row |= {"charge_max_kw": "5", "discharge_max_kw": "5"}
+    add_device(
+        settings.owner_folder, row | {"command_gap_minutes": "15"} if origin == "column" else row
+    )
+    connection = connect_evcc(settings, SetupRequest(url=evcc.url, is_controlling=True)).connection
+    if origin == "connector":
+        connection.devices["battery"] = replace(connection.devices["battery"], command_gap_s=900.0)
+        save_connection(settings, connection)
+    with started(member, evcc) as home:
+        for position in (SELL_POSITION, BUY_POSITION) * 2:
+            live(home, evcc, 300, position)
+    times_s = [record.time_s for record in load_report(settings).commands[:2]]
+    assert (times_s[1] - times_s[0] >= 900) == (origin != "none")
 
 
 def test_a_vehicle_with_a_state_of_charge_gets_its_plan_in_percent(member, evcc, open_session):

@@ -10,8 +10,11 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from veilgrid.feeds.http_client import fetch, tls_context
 from veilgrid.grid.contract import Contract
 from veilgrid.grid.network import BusId
+from veilgrid.home.devices.agent import DeviceAgent
+from veilgrid.home.devices.http import device_handler
 from veilgrid.home.devices.meter_inputs import (
     HttpCredentials,
     IntervalMeter,
@@ -21,6 +24,7 @@ from veilgrid.home.devices.meter_inputs import (
 )
 from veilgrid.home.devices.mqtt_topics import unique_labels
 from veilgrid.home.devices.site_signals import signal_payloads, site_signals
+from veilgrid.node.health import ThreadServer
 from veilgrid.scenario.folders import open_scenario
 
 
@@ -52,6 +56,15 @@ def test_evcc_and_emhass_get_the_sites_price_with_its_fees() -> None:
     assert payloads["import_limit"] == "2000"
     assert payloads["export_limit"] == "1", "evcc reads a limit of zero as no limit"
     assert signal_payloads(site, start + timedelta(hours=2)) == {}
+
+
+def test_a_tariff_is_empty_and_no_error_before_the_first_plan(tmp_path: Path) -> None:
+    """After an error at its start, evcc never asks again."""
+    handler = device_handler(DeviceAgent(lambda _: [], tmp_path, print), "token")
+    with ThreadServer(handler, "127.0.0.1:0", "") as server:
+        url = f"http://{server.address}/sites/home-1/tariff/grid"
+        body = fetch(url, tls_context(None), headers={"Authorization": "Bearer token"})
+    assert json.loads(body) == []
 
 
 def state(path: Path, value: float, unit: str, age: timedelta = timedelta(0)) -> Path:

@@ -52,10 +52,16 @@ from veilgrid.home.envelopes import derive_envelopes, envelope_summand, save_env
 from veilgrid.home.meters import MeterHistory
 from veilgrid.home.planned_day import PlannedDay, controlled_runs, load_planned_day
 from veilgrid.home.setpoint_file import SiteReport
+from veilgrid.i18n.notices import make_notice
 from veilgrid.tables.diagnostics import format_names
 
 _PLAN_SCAN_INTERVAL_S: Final = 0.9
 _METER_READINGS: Final = "meter_readings"
+_UNKNOWN_FORECAST: Final = make_notice(
+    "unknown_forecast",
+    "Your devices stay under their own control, because today's plan does not know your "
+    "consumption or your generation. Control begins with the first plan after a day of readings.",
+)
 _Memory = dict[str, dict[str, DeviceMemory]]
 _SiteFactory = Callable[[str, float, dict[str, DeviceMemory]], LiveSite]
 _log = logging.getLogger("veilgrid.node")
@@ -114,6 +120,7 @@ class Controller:
         self._has_unsaved_writes = False
         self._modes: dict[str, tuple[str, float]] = {}
         self._notice_keys: set[str] = set()
+        self._unknown_buses: set[str] = set()
 
     def site_labels(self) -> list[str]:
         """Return the names in topics of the sites whose readings are taken."""
@@ -187,6 +194,7 @@ class Controller:
             for bus, measurement in self._measurements.items():
                 site, (kw, time_s) = self._sites.get(bus), measurement.latest() or (None, 0.0)
                 notices = tuple(item.message for item in site.controller.notices) if site else ()
+                notices += (_UNKNOWN_FORECAST,) if bus in self._unknown_buses else ()
                 devices = self._device_measurements.get(bus)
                 reports[bus] = SiteReport(
                     None if kw is None else round(kw, 4),
@@ -398,13 +406,18 @@ class Controller:
 
     def _report_unknown(self, day: PlannedDay | None) -> None:
         """Say why the devices of a site with live readings get no commands yet."""
-        texts = [
-            f"{bus}: Your devices stay under their own control, because today's plan does not know "
-            f"{' or '.join(day.sites[bus].unknown)}. Control begins with the first plan that has "
-            "a day of readings or a typical day (see `veilgrid help member-data`)."
+        unknown = {
+            bus: day.sites[bus].unknown
             for bus, site in self._sites.items()
             if day is not None and bus in day.sites and day.sites[bus].unknown
             if site.is_metered and _devices_at(day, bus)
+        }
+        self._unknown_buses = set(unknown)
+        texts = [
+            f"{bus}: Your devices stay under their own control, because today's plan does not know "
+            f"{' or '.join(series)}. Control begins with the first plan that has "
+            "a day of readings or a typical day (see `veilgrid help member-data`)."
+            for bus, series in unknown.items()
         ]
         self._status.set_warning("unknown_forecast", " ".join(texts))
 
