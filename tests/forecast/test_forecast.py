@@ -10,8 +10,10 @@ from click.testing import CliRunner
 from tests.support.recorded_days import add_devices, community_tables, write_community
 from veilgrid import open_scenario
 from veilgrid.cli import cli
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import InputError
 from veilgrid.forecast.export import forecast_day
+from veilgrid.forecast.outdoor import read_outdoor_c
 from veilgrid.forecast.profiles import Calendar, estimate_prices, forecast_series
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.scenario import Scenario
@@ -67,9 +69,21 @@ def test_heat_follows_the_outdoor_temperature_into_a_cold_spell(tmp_path) -> Non
     assert error_kw(forecasts=file.parent) < 0.15 * error_kw()
     pd.DataFrame({"outdoor": outdoor}, times)[:300].to_csv(file)
     assert error_kw(forecasts=file.parent) == error_kw()
-    pd.DataFrame({"outdoor": outdoor + 273}, times).to_csv(file)
-    with pytest.raises(InputError, match=r"outdoor_c.csv row 2.*degrees Celsius"):
-        error_kw(forecasts=file.parent)
+
+
+@pytest.mark.parametrize(
+    ("rows", "message"),
+    [
+        ("2024-03-18 00:00,280", "row 2.*degrees Celsius"),
+        ("2024-03-18 00:00,5\nsoon,6", "row 3.*a time is needed"),
+        ("2024-03-18 00:00,5\n2024-03-18 00:00,6", "row 3.*second temperature"),
+        ("2023-03-18 00:00,5\n2023-03-18 01:00,6", "covers none"),
+        ("2024-03-18 00:00,", "covers none"),
+    ],
+)
+def test_a_table_of_temperatures_is_rejected_with_its_cause(rows, message) -> None:
+    with pytest.raises(InputError, match=message):
+        read_outdoor_c("outdoor_c.csv", f"time,outdoor\n{rows}\n".encode(), SPRING, Diagnostics())
 
 
 def test_an_external_forecast_is_used_with_its_own_past_errors(tmp_path) -> None:

@@ -185,6 +185,7 @@ def _evaluate(
             cycles=_battery_cycles(actual, run.flows),
             cycles_alone=_battery_cycles(actual, alone),
         )
+    violations_without_risk = None if without_risk is None else check_network(actual, without_risk)
     errors_mw = run.forecast_mw - net_load_mw(recorded)[:, start:stop]
     return Backtest(
         period=actual,
@@ -221,7 +222,7 @@ def _evaluate(
         violations_alone=check_network(actual, alone),
         violations_own=check_network(actual, own),
         cost_without_risk=None if without_risk is None else cost_of(without_risk),
-        violations_without_risk=without_risk and check_network(actual, without_risk),
+        violations_without_risk=violations_without_risk,
         envelopes_mw=run.envelopes_mw,
         warnings=(
             *recorded.remarks,

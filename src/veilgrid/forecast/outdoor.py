@@ -1,5 +1,6 @@
 """Read the outdoor temperature of a backtest from its folder of external forecasts."""
 
+from itertools import islice
 from typing import Final
 
 import numpy as np
@@ -32,9 +33,9 @@ def read_outdoor_c(name: str, data: bytes, horizon: Horizon, diagnostics: Diagno
     check_unknown_columns(table, _COLUMNS, diagnostics)
     rows = [row for row in table.rows if row.cells["outdoor"]]
     minutes, problems = parse_times([row.cells["time"] for row in rows], horizon)
-    for problem in problems:
-        where = table.cell_location(rows[problem.positions[0]].line, "time")
-        diagnostics.add_error(where, problem.problem, "write a time such as 2025-03-01 18:00")
+    for index, problem in islice(problems.items(), 1):
+        where = table.cell_location(rows[index].line, "time")
+        diagnostics.add_error(where, problem, "write a time such as 2025-03-01 18:00")
     degrees = np.zeros(len(rows))
     for index, row in enumerate(rows):
         degrees[index], error = parse_number(row.cells["outdoor"])
@@ -43,9 +44,13 @@ def read_outdoor_c(name: str, data: bytes, horizon: Horizon, diagnostics: Diagno
             error = error or f"is {degrees[index]:g}, which is no outdoor temperature"
             diagnostics.add_error(where, error, "give degrees Celsius")
             break
+    order = np.argsort(minutes, kind="stable")
+    is_conflict = (np.diff(minutes[order]) == 0.0) & (np.diff(degrees[order]) != 0.0)
+    for index in order[1:][is_conflict][:1]:
+        where = table.cell_location(rows[index].line, "time")
+        diagnostics.add_error(where, "has a second temperature", "keep one row for each time")
     if diagnostics.errors:
         raise ScenarioError(diagnostics.errors)
-    order = np.argsort(minutes, kind="stable")
     middles = (np.arange(horizon.interval_count) + 0.5) * horizon.interval_minutes
     gaps = np.diff(minutes[order], prepend=-np.inf, append=np.inf)
     is_covered = gaps[np.searchsorted(minutes[order], middles)] <= _GAP_MINUTES_MAX
