@@ -506,3 +506,12 @@ def test_blocks_with_a_further_column_are_series_of_one_meter(read_folder):
     ]
     text = "\n".join(block.to_csv(index_label="period") for block in blocks)
     assert_energy(read_folder({"anna.csv": text}, unit="")["anna"], DRAWN, FED_IN)
+
+
+def test_decimal_hours_across_the_header_keep_every_reading(read_folder):
+    kwh = HOUSEHOLD[:96].reshape(2, 48)
+    days = pd.DataFrame(kwh, ["2026-06-01", "2026-06-02"], [f"{i / 2:g}" for i in range(48)])
+    meter = read_folder({"anna.csv": days.to_csv(index_label="date")})["anna"]
+    assert_energy(meter, kwh.ravel())
+    with pytest.raises(InputError):
+        read_folder({"anna.csv": days.drop(columns="5.5").to_csv(index_label="date")})

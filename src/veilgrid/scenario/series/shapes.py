@@ -360,10 +360,23 @@ def _stack_blocks(grid: Grid) -> Grid:
     return replace(grid, header=header, rows=rows, units=())
 
 
+def _decimal_hours(header: Sequence[str]) -> dict[int, str]:
+    """Return the times of day of headers such as 0, 0.5, 1 and 1.5, by position."""
+    minutes = {
+        i: round(60 * float(cell.replace(",", ".")))
+        for i, cell in enumerate(header)
+        if re.fullmatch(r"\d\d?([.,]\d+)?", cell)
+    }
+    steps = {later - earlier for earlier, later in pairwise(minutes.values())}
+    if len(steps) != 1 or len(minutes) <= 25 or len(minutes) * steps.pop() != 24 * 60:
+        return {}
+    return {i: f"{minute // 60:02}:{minute % 60:02}" for i, minute in minutes.items()}
+
+
 def _unfold_days(grid: Grid, diagnostics: Diagnostics) -> Grid:
     """Give each cell of a table with one row for each day a row of its own."""
     times = {i: cell for i, cell in enumerate(grid.header) if _CLOCK.fullmatch(cell)}
-    title = "time"
+    times, title = times or _decimal_hours(grid.header), "time"
     if len(times) < _DAY_COLUMNS_MIN:
         matches = {i: _HOUR_NUMBER.fullmatch(cell) for i, cell in enumerate(grid.header)}
         times, title = {i: match[1] for i, match in matches.items() if match}, "hour"
@@ -373,6 +386,9 @@ def _unfold_days(grid: Grid, diagnostics: Diagnostics) -> Grid:
         ]
         if has_clock or not is_day or not any(map(is_time, grid.rows[0][1] if grid.rows else ())):
             return grid
+        between = [i for i in range(min(times), max(times)) if i not in times]
+        if any(re.match(r"\d\d?[.,]\d", grid.header[i]) for i in between):
+            return grid  # Parts of hours: the full hours alone would lose their readings.
     keys = list(range(min(times)))
     for line, cells in grid.rows:
         if any(cells[len(grid.header) :]):
