@@ -515,3 +515,10 @@ def test_decimal_hours_across_the_header_keep_every_reading(read_folder):
     assert_energy(meter, kwh.ravel())
     with pytest.raises(InputError):
         read_folder({"anna.csv": days.drop(columns="5.5").to_csv(index_label="date")})
+
+
+def test_start_times_with_an_offset_precede_a_time_of_day_beside_them(read_folder):
+    formats = {"interval_start": "%FT%TZ", "date": "%F", "time": "%T"}
+    table = pd.DataFrame({name: HOURS.strftime(form) for name, form in formats.items()})
+    files = {"anna.csv": table.assign(usage=DRAWN).to_csv(index=False)}
+    assert_energy(read_folder(files, zone=MeterOptions().zone)["anna"], DRAWN)

@@ -41,6 +41,7 @@ _END: Final = re.compile(r"\b(end|ends|ending|endtime|ende|eind\w*|to|until|till
 _METADATA_TIME: Final = re.compile(r"creat|updat|issu|publish|modif|fetch|retriev|intraday")
 _DURATION: Final = re.compile(r"PT(\d+[HMS])+")
 _DATE_ONLY: Final = re.compile(r"[^:]*|.*[T ]00:00(:00(\.0+)?)?Z?")
+_WITH_OFFSET: Final = r"\d{4}-.*:\d\d(Z|[+-]\d\d:\d\d)"
 _REGIONS: Final = {
     "Europe/Berlin": "CET CEST MEZ MESZ",
     "Europe/Helsinki": "EET EEST",
@@ -160,6 +161,18 @@ def _choose_columns(
         first = [row[position] for _, row in sample[:20] if position < len(row)]
         return 4 * len({*first}) <= len(first)
 
+    def all_match(position: int, pattern: str) -> bool:
+        texts = [row[position] for _, row in sample[:20] if position < len(row)]
+        return all(re.fullmatch(pattern, text) for text in texts)
+
+    # Start times with an offset say more than a time of day beside them, whose zone is unknown.
+    times = candidates.get("time", ())
+    if any(
+        _START.search(split_words(header[i])) and all_match(i, _WITH_OFFSET) and not is_coarse(i)
+        for i in times
+    ):
+        dated = [i for i in times if not all_match(i, r"\d\d?(:\d\d){1,2}")]
+        candidates = {**candidates, "time": dated or times}
     position_by_role = {
         role: min(
             positions,
