@@ -1,10 +1,12 @@
 """Wrong grid meters and false offers: who is found, who is not, and what remains possible."""
 
+import json
 from unittest import mock
 
 import numpy as np
 import pytest
 
+from tests.support.community import veilgrid
 from tests.support.controlled_days import PlannedDays
 from tests.support.faulty_street import count_false_alarms
 from tests.support.recorded_days import community_tables, write_community
@@ -14,6 +16,7 @@ from veilgrid.backtesting.operation import Operation
 from veilgrid.control.clearing import OFFER_LENGTH
 from veilgrid.control.site.sensor_check import GridMeterCheck, Surroundings
 from veilgrid.errors import InputError
+from veilgrid.forecast.history import open_history
 from veilgrid.grid.horizon import Horizon
 
 DAY = Horizon(start="2026-10-05T00:00:00+00:00", interval_minutes=60, interval_count=24)
@@ -121,3 +124,12 @@ def test_a_backtest_names_each_fault_and_no_sound_home(tmp_path) -> None:
     assert all(cause in text for cause, text in zip(causes, texts, strict=True))
     with pytest.raises(InputError, match="'wats' is not a fault"):
         backtest(folder, faults={"home-1": "wats"})
+
+
+def test_the_cost_of_a_fault_is_that_of_a_backtest_with_it(tmp_path) -> None:
+    folder = write_community(tmp_path / "street", community_tables(days=4))
+    day = str(open_history(folder).last_day)
+    output = veilgrid("simulate", folder, "--from", day, "--site-fault", "home-1=sign", "--json")
+    sound, faulty = json.loads(output.splitlines()[-1])["runs"]
+    assert faulty["cost"] == pytest.approx(backtest(folder, day, faults={"home-1": "sign"}).cost)
+    assert faulty["cost"] != sound["cost"]

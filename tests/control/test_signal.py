@@ -1,12 +1,13 @@
 """The rule of the live signal, and what an observer learns from it and from the day-ahead sums."""
 
+import json
 from itertools import accumulate, pairwise
 from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
-from tests.support import signal_observer
+from tests.support.community import veilgrid
 from tests.support.mpc_committee import on_shares
 from tests.support.recorded_days import community_tables, write_community
 from veilgrid.control import secure_signal, signal
@@ -14,9 +15,12 @@ from veilgrid.control.clearing import BUY_POSITION, CURVE_LENGTH, OFFER_LENGTH, 
 from veilgrid.control.model import build_site_model
 from veilgrid.control.policy import day_ahead_contribution
 from veilgrid.control.signal import FADE_S, LiveSignal, SignalRules, quorum
+from veilgrid.errors import InputError
+from veilgrid.forecast.history import open_history
 from veilgrid.mpc.cleartext import CleartextEngine
 from veilgrid.mpc.field.fields import PRIME
 from veilgrid.scenario.folders import open_scenario
+from veilgrid.study.leakage import signal_observer
 
 MIDDLE = (BUY_POSITION + SELL_POSITION) / 2
 EXACT = SignalRules(noise=0.0, interval_s=900.0)
@@ -85,13 +89,27 @@ def test_the_parties_open_the_same_comparisons_for_all_curves_that_clear_at_zero
 
 
 def test_a_member_rarely_recovers_the_demand_of_a_home_that_drops_out(monkeypatch) -> None:
-    homes = signal_observer.synthetic_homes()
+    tables = community_tables(days=14, homes=signal_observer.HOMES)
+    homes = tables["load_p_kw"].to_numpy().T, tables["available_kw"].to_numpy().T
     shares = signal_observer.recovered(*homes, 600)
     del shares["habits alone"]
     assert max(shares.values()) <= 0.1
     monkeypatch.setattr(signal, "next_weights", lambda _, fresh, __: dict.fromkeys(fresh, FADE_S))
     unprotected = signal_observer.recovered(*homes, 60, noise_kw=0.0)
     assert unprotected["step"] > 0.4, "the observer succeeds without noise and fading"
+
+
+def test_the_audit_of_the_signal_reads_the_homes_of_a_scenario(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("veilgrid.cli.audit._DROPOUT_COUNT", 20)
+    tables = community_tables(days=2, homes=5, minutes=30)
+    folder = write_community(tmp_path / "street", tables, minutes=30)
+    _, pv_kw = signal_observer.hourly_homes(open_history(folder).scenario)
+    assert pytest.approx(tables["available_kw"].resample("h").mean().to_numpy()) == pv_kw.T
+    output = json.loads(veilgrid("audit", folder, "--live-signal", "--json").splitlines()[-1])
+    assert [row["appliance_share"] for row in output["live_signal"]] == [0.4, 0.0]
+    assert all(0.0 <= row["recovered"]["step"] <= 1.0 for row in output["live_signal"])
+    with pytest.raises(InputError, match="--site: cannot be combined"):
+        veilgrid("audit", folder, "--live-signal", "--site", "home-1")
 
 
 def test_the_day_ahead_sums_do_not_tell_a_homes_days_apart(tmp_path) -> None:

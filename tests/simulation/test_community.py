@@ -96,6 +96,12 @@ def test_unsuitable_input_is_rejected(street: Path, tmp_path: Path) -> None:
         veilgrid("simulate", street, "--days", 1, "--runs", 2)
     with pytest.raises(InputError, match="--corrupt: applies only to a community"):
         veilgrid("simulate", street, "--corrupt", "party")
+    with pytest.raises(InputError, match="--days: cannot be combined with --live"):
+        veilgrid("simulate", "street", "--live", 1, "--days", 1)
+    with pytest.raises(InputError, match="--out: has to name a folder that does not exist"):
+        veilgrid("simulate", "street", "--live", 1, "--out", tmp_path)
+    with pytest.raises(InputError, match="--from: applies only with"):
+        veilgrid("simulate", street, "--from", "2025-03-03")
     morning = slice_scenario(Recording(street).day(date(2025, 3, 3)), 0, 12)
     with pytest.raises(InputError, match="does not cover a whole day"):
         veilgrid("simulate", save_scenario(morning, tmp_path / "morning"), "--days", 1)

@@ -2,7 +2,7 @@
 
     python -m tests.support.openadr_run FOLDER
 
-The street is that of `tests.support.live_run`. Its batteries are discharging, and the event
+The street is that of `veilgrid simulate --live`. Its batteries are discharging, and the event
 asks it to import 8 kW more for seven minutes. The run fails unless the homes' true net import gets
 there within three minutes, and the parties record the delivery.
 """
@@ -16,15 +16,15 @@ from pathlib import Path
 import numpy as np
 
 from tests.support.community import veilgrid
-from tests.support.live_run import HOMES, LiveRun
 from tests.support.vtn import running_vtn
+from veilgrid.study.community.live_run import HOMES, LiveRun
 
 SETTLE_S, MINUTES, ABSORB_KW, RESPONSE_MAX_S = 100.0, 7, 8.0, 180.0
 
 
 def main(folder: Path) -> int:
     folder.mkdir(parents=True)
-    run, event = LiveRun(folder, 18, "typical", "--flexibility", "1 EUR/kWh"), {}
+    run, event = LiveRun(veilgrid, folder, 18, "typical", ("--flexibility", "1 EUR/kWh")), {}
 
     def publish() -> None:
         before_kw = sum(np.mean(run.series[home][-30:]) for home in HOMES)

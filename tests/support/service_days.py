@@ -41,7 +41,6 @@ from tests.support.simulated_homes import (
     backtest_stretch,
     record_street,
     select,
-    topic_and_payload,
 )
 from veilgrid import bill
 from veilgrid.admin.next_day import set_toml_keys
@@ -57,6 +56,7 @@ from veilgrid.forecast.rolling import slice_scenario
 from veilgrid.node.health import query_health
 from veilgrid.runtime.supervisor.fork_server import child_environment
 from veilgrid.scenario.folders import save_scenario
+from veilgrid.study.community.live_run import topic_and_payload
 
 BUSES = {
     name: f"home-{number}"

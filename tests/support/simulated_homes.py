@@ -16,10 +16,10 @@ from tests.support.community import veilgrid
 from veilgrid import backtest
 from veilgrid.backtesting.hardware import HARDWARE
 from veilgrid.backtesting.household import Household
-from veilgrid.control.site.messages import GRID, Command, Reading
 from veilgrid.forecast.history import History, open_history
 from veilgrid.forecast.rolling import slice_scenario
 from veilgrid.scenario.scenario import Scenario
+from veilgrid.study.community.live_run import command_of
 
 ZONE = ZoneInfo("Europe/Berlin")
 FIRST_READING = date(2025, 3, 3)
@@ -86,28 +86,6 @@ def select(street: Scenario, buses: Collection[str], *, has_new_battery: bool) -
     part = street.own_part(buses)
     devices = [device for device in part.devices if has_new_battery or device.name != NEW_BATTERY]
     return replace(part, devices=tuple(devices))
-
-
-def topic_and_payload(bus: str, reading: Reading) -> tuple[str, str]:
-    """Return the MQTT message in which a home publishes one reading of its simulated household."""
-    keys = {"soc": "soc_percent", "celsius": "temperature_c", "plugged": "plugged_in"}
-    if reading.device == GRID:
-        owner, keys = f"sites/{bus}/meter", {"kw": "grid_kw"}
-    else:
-        owner = reading.device
-        keys |= {"import_kwh": "consumed_kwh", "export_kwh": "produced_kwh"}
-    value = 100 * reading.value if reading.quantity == "soc" else reading.value
-    text = f"{value:.0f}" if reading.quantity == "plugged" else f"{value:.6f}"
-    return f"veilgrid/{owner}/{keys.get(reading.quantity, reading.quantity)}/set", text
-
-
-def command_of(device: str, setpoint: dict, now_s: float) -> Command:
-    """Return what a device does with ``DEVICE/setpoint``; it obeys ``valid_until``."""
-    if setpoint.get("mode", "local") == "local":
-        return Command(device, "normal", 0.0)
-    if datetime.fromisoformat(setpoint["valid_until"]).timestamp() <= now_s:
-        return Command(device, "normal", 0.0)
-    return Command(device, setpoint.get("command", "power"), setpoint["kw"])
 
 
 class Home:

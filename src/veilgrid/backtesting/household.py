@@ -87,7 +87,7 @@ class Household:
         self._writes: dict[str, deque[float]] = {name: deque() for name in self.appliances}
         self._arrival_s: dict[str, float] = {}
         self._delivered: dict[str, float] = {}
-        self._grid_kw = self._imported_kwh = self._exported_kwh = 0.0
+        self.grid_kw = self._imported_kwh = self._exported_kwh = 0.0
 
     @classmethod
     def of(cls, scenario: Scenario, bus: str, hardware: Hardware, seed: int = 0) -> "Household":
@@ -172,10 +172,10 @@ class Household:
                     sensor.due_s += sensor.period_s
             for appliance in self.appliances.values():
                 appliance.run(now_s, hours)
-            if self._grid_kw > 0.0:
-                self._imported_kwh += self._grid_kw * hours
+            if self.grid_kw > 0.0:
+                self._imported_kwh += self.grid_kw * hours
             else:
-                self._exported_kwh -= self._grid_kw * hours
+                self._exported_kwh -= self.grid_kw * hours
             self.time_s = end_s
             if end_s >= begin_s + self._interval_s - 1e-6:
                 self._end_interval()
@@ -260,7 +260,7 @@ class Household:
                 self.appliances[name].is_present = now_s >= self._arrival_s.get(name, now_s)
         for appliance in self.appliances.values():
             net_kw += appliance.settle(now_s, hours, net_kw)
-        self._grid_kw = net_kw + (self._enforce_ratings() if self._physical else 0.0)
+        self.grid_kw = net_kw + (self._enforce_ratings() if self._physical else 0.0)
 
     def _enforce_ratings(self) -> float:
         """Reduce the powers behind shared equipment; return the change of the net demand."""
@@ -331,7 +331,7 @@ class Household:
         time_s += hardware.delay_s * draw()
         name = GRID if appliance is None else appliance.name
         if appliance is None or not sensor.is_level:
-            kw = self._grid_kw if appliance is None else appliance.demand
+            kw = self.grid_kw if appliance is None else appliance.demand
             if hardware.has_counters:
                 drawn, fed = (
                     (self._imported_kwh, self._exported_kwh)

@@ -21,7 +21,7 @@ from veilgrid.cli.progress import show_progress
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.cli.workers import add_worker_options, show_progress_bar
 from veilgrid.coordination.outcome import ProgressCallback, RunStatus
-from veilgrid.errors import RunAborted
+from veilgrid.errors import Finding, InputError, RunAborted
 from veilgrid.grid.day import Day
 from veilgrid.plan.day_plan import DayPlan
 from veilgrid.plan.pipeline import plan_day
@@ -35,6 +35,7 @@ from veilgrid.study.leakage.audit import AUDITABLE_SCHEMES, Audit
 from veilgrid.study.leakage.audit import audit as run_audit
 from veilgrid.study.leakage.score import RecoveryResult
 
+_DROPOUT_COUNT = 2000
 _DISPLAY_LABELS = {
     "who got the exact amounts, which stay shut": "an observer of the exact, secret violations",
     "who got the exact extremes, which stay shut": "an observer of the exact, secret extremes",
@@ -155,6 +156,12 @@ def _test_summaries(result: Audit) -> dict[str, Any]:
 @click.option(
     "--other", help="Scenario of another day on the same network, for a re-identification attack."
 )
+@click.option(
+    "--live-signal",
+    is_flag=True,
+    help="Audit the live signal instead: how often a member finds the demand of a home that drops "
+    "out. SCENARIO needs five customers, as the bundled street has.",
+)
 @add_worker_options
 @click.option("--seed", type=click.IntRange(min=0), help="Random seed for masks and keys.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
@@ -164,6 +171,7 @@ def audit(
     coordination: str | None,
     site: str | None,
     other: str | None,
+    live_signal: bool,
     jobs: int,
     cluster: str | None,
     seed: int | None,
@@ -174,6 +182,16 @@ def audit(
     The audit runs inference attacks on the data that each role receives, and compares the results
     with the site's true data. `veilgrid run --help` describes the schemes.
     """
+    if live_signal:
+        given = {
+            "--site": site,
+            "--other": other,
+            "--cluster": cluster,
+            "--coordination": coordination,
+        }
+        if unused := [option for option, value in given.items() if value]:
+            raise InputError(Finding(o, "cannot be combined with --live-signal") for o in unused)
+        return _audit_live_signal(scenario, seed or 0, as_json=as_json)
     workers = Workers(jobs=jobs, cluster=cluster)
     check_workers(workers)
     scheme_record = get_scheme(scheme, coordination)
@@ -211,6 +229,27 @@ def audit(
         click.echo(json.dumps(summary))
     else:
         _print_audit(summary, loaded.name)
+    return 0
+
+
+def _audit_live_signal(source: str, seed: int, *, as_json: bool) -> int:
+    from veilgrid.forecast.history import open_history
+    from veilgrid.study.leakage.signal_observer import hourly_homes, recovered
+
+    scenario = open_history(source).scenario
+    homes, warnings = hourly_homes(scenario), print_warnings(scenario.remarks)
+    results = {
+        share: recovered(*homes, _DROPOUT_COUNT, appliance_share=share, seed=seed)
+        for share in (0.4, 0.0)
+    }
+    if as_json:
+        rows = [{"appliance_share": share, "recovered": own} for share, own in results.items()]
+        click.echo(json.dumps({"live_signal": rows, "remarks": warnings}))
+        return 0
+    click.echo(f"Share of {_DROPOUT_COUNT:,} drop-outs in which the demand is found within 100 W:")
+    for share, own in results.items():
+        methods = "; ".join(f"{method} {found:.1%}" for method, found in own.items())
+        click.echo(f"{share:.0%} of the load in appliances: {methods}")
     return 0
 
 

@@ -7,14 +7,17 @@ the validators and all other processes (``followers``). The JSON key ``remarks``
 about the input.
 """
 
+import contextlib
+import io
 import json
 import secrets
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 import click
 import msgspec
+from click.core import ParameterSource
 
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.cli.workers import add_worker_options, show_progress_bar
@@ -33,6 +36,11 @@ from veilgrid.study.simulation.neighbour_day import roster_for, simulate_neighbo
 
 if TYPE_CHECKING:
     from veilgrid.study.community.insider import Role
+
+_MODE_OPTIONS: Final = {
+    "--live": ("--out", "--local-hour", "--hardware"),
+    "--site-fault": ("--from", "--to", "--hardware"),
+}
 
 
 @click.command()
@@ -73,6 +81,40 @@ if TYPE_CHECKING:
     help="With --days, one process of this role is corrupt throughout. It alters its operations "
     "in the log and its live offers before it signs them, and invents harmful operations.",
 )
+@click.option(
+    "--live",
+    "live_minutes",
+    type=click.FloatRange(min=0.5, max=120),
+    metavar="MINUTES",
+    help="Run the example street of six homes instead, as real processes on the real clock, with "
+    "simulated devices that talk MQTT. SCENARIO has to be street. It needs mosquitto and --out.",
+)
+@click.option(
+    "--out",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="With --live, a new folder for the deployment, its logs, summary.json and live-run.png.",
+)
+@click.option(
+    "--local-hour",
+    type=click.IntRange(min=1, max=20),
+    help="With --live, the street's hour of the day at the start. Default: 18.",
+)
+@click.option(
+    "--site-fault",
+    "site_faults",
+    multiple=True,
+    metavar="SITE=watts|sign|frozen|lie",
+    help="Print the community's cost with this fault instead, beside that without any. Each fault "
+    "has a run of its own; `veilgrid backtest --fault` combines them and writes a report.",
+)
+@click.option("--from", "first_day", metavar="DATE", help="With --site-fault, the first day.")
+@click.option("--to", "last_day", metavar="DATE", help="With --site-fault, the last day.")
+@click.option(
+    "--hardware",
+    type=click.Choice(["ideal", "typical", "modes"]),
+    help="The households' sensors and devices. Default: typical with --live, and ideal with "
+    "--site-fault.",
+)
 @add_worker_options
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def simulate(
@@ -83,6 +125,13 @@ def simulate(
     runs: int,
     days: int | None,
     corrupt: "Role | None",
+    live_minutes: float | None,
+    out: Path | None,
+    local_hour: int | None,
+    site_faults: tuple[str, ...],
+    first_day: str | None,
+    last_day: str | None,
+    hardware: str | None,
     jobs: int,
     cluster: str | None,
     as_json: bool,
@@ -104,7 +153,20 @@ def simulate(
       veilgrid simulate street --days 7 --seed 1
 
       veilgrid simulate street --days 7 --corrupt operator --seed 1
+
+      veilgrid simulate street --site-fault home-13=sign --from 2016-04-18 --to 2016-04-24
+
+      veilgrid simulate street --live 30 --out live
     """
+    _check_mode_options(click.get_current_context())
+    if live_minutes is not None:
+        street = _LiveStreet(scenario, live_minutes, out, local_hour or 18, hardware or "typical")
+        return _run_live(street)
+    if site_faults:
+        period = first_day, last_day
+        return _print_fault_costs(
+            scenario, period, hardware or "ideal", site_faults, as_json=as_json
+        )
     first_seed = secrets.randbits(31) if seed is None else seed
     if days is not None:
         given = {"--faults": faults_path, "--runs": runs > 1, "--cluster": cluster}
@@ -141,6 +203,85 @@ def simulate(
     else:
         _print_result(result, loaded.currency)
     return 0 if _is_successful(result) else 1
+
+
+def _check_mode_options(context: click.Context) -> None:
+    """Reject the options that ``--live`` or ``--site-fault`` would ignore, or that need them."""
+    given = {
+        parameter.opts[0]
+        for parameter in context.command.params
+        if isinstance(parameter, click.Option)
+        and context.get_parameter_source(parameter.name or "") is ParameterSource.COMMANDLINE
+    }
+    if mode := next((mode for mode in _MODE_OPTIONS if mode in given), None):
+        unused = given - {mode, "--json", *_MODE_OPTIONS[mode]}
+        problem = f"cannot be combined with {mode}"
+    else:
+        unused = given & {option for options in _MODE_OPTIONS.values() for option in options}
+        problem = f"applies only with {' or '.join(_MODE_OPTIONS)}"
+    if unused:
+        raise InputError(Finding(option, problem, "leave it out") for option in sorted(unused))
+
+
+def _print_fault_costs(
+    scenario: str,
+    period: tuple[str | None, str | None],
+    hardware: str,
+    texts: tuple[str, ...],
+    *,
+    as_json: bool,
+) -> int:
+    from veilgrid.study.sensor_faults import fault_costs
+
+    faults = [(site, fault) for site, _, fault in (text.rpartition("=") for text in texts)]
+    if not all(site for site, _ in faults):
+        raise InputError([Finding("--site-fault", "must name a site and a fault: home-1=sign")])
+    costs = fault_costs(scenario, *period, hardware, faults)
+    if as_json:
+        click.echo(json.dumps({"runs": [asdict(own) for own in costs]}))
+        return 0
+    for own in costs:
+        label = f"{own.site}={own.fault}" if own.site else "no fault"
+        share = (
+            "" if own.saving_share is None else f", {own.saving_share:.1%} of the possible saving"
+        )
+        click.echo("\n  ".join([f"{label}: cost {own.cost:,.2f}{share}", *own.events]))
+    return 0
+
+
+class _LiveStreet(NamedTuple):
+    scenario: str
+    minutes: float
+    folder: Path | None
+    local_hour: int
+    hardware: str
+
+
+def _run_live(street: _LiveStreet) -> int:
+    from veilgrid.study.community.live_run import LiveRun, find_mosquitto
+
+    if street.scenario != "street":
+        raise InputError([Finding("--live", "runs only the example street", "write street")])
+    if (folder := street.folder) is None or folder.exists():
+        raise InputError([Finding("--out", "has to name a folder that does not exist yet")])
+    find_mosquitto()
+    commands = click.get_current_context().find_root().command
+
+    def run_command(*arguments: object) -> None:
+        with contextlib.redirect_stdout(io.StringIO()):
+            commands.main([*map(str, arguments)], standalone_mode=False)
+
+    folder.mkdir(parents=True)
+    run = LiveRun(run_command, folder.absolute(), street.local_hour, street.hardware)
+    click.echo("The street is set up, and its processes are planning the day.", err=True)
+    with run.running():
+        click.echo(f"The households now run for {street.minutes:g} minutes.", err=True)
+        run.run(street.minutes)
+        summary = run.summary()
+    run.plot(folder / "live-run.png")
+    (folder / "summary.json").write_text(json.dumps(summary, indent=2), encoding="utf-8")
+    click.echo(json.dumps(summary))
+    return 1 if summary["tracebacks"] or summary["rejected_readings"] else 0
 
 
 def _simulate_community(

@@ -193,7 +193,7 @@ class SlotRunner(Generic[SlotT]):
             timeout_ns=round(computation.timeout_s * 1e9),
             guard=Guard(computation.disclosures, computation.is_large_enough),
         )
-        events = [TimerFired(START), *self._early_events(slot, attempt)]
+        events: list[Event] = [TimerFired(START), *self._early_events(slot, attempt)]
         return [effect for event in events for effect in self._drive(slot, attempt, event)]
 
     def _drive(self, slot: SlotT, attempt: int, event: Event) -> list[Effect]:

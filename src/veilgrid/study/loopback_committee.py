@@ -222,7 +222,7 @@ class LoopbackCommittee:
             file_names={source.name: source.name for source in self._file.source},
             parties=self._parties,
             timeout_s=self._timeout_s,
-            base_port=_find_free_ports(self._parties + 2),
+            base_port=find_free_ports(self._parties + 2),
             changing_sources=False,
         )
         processes, _ = create_committee(self.folder, plan)
@@ -302,7 +302,7 @@ class LoopbackCommittee:
             thread.join(max(deadline - time.monotonic(), 0.0))
 
 
-def _find_free_ports(count: int) -> int:
+def find_free_ports(count: int) -> int:
     """Return the first of several consecutive ports that are free on loopback."""
     for _ in range(_PORT_ATTEMPTS):
         first = secrets.choice(_PORTS)

@@ -1,66 +1,105 @@
 """Live control as real processes on the real clock, with mosquitto and lagging simulated devices.
 
-    python -m tests.support.live_run MINUTES FOLDER [--local-hour H] [--hardware typical|modes]
-
-The example street runs with a site process for each home. Its time zone is chosen so that the run
-begins in the given hour. The households are those of `backtest --hardware`, and talk MQTT only.
-FOLDER receives the logs, `summary.json` and `live-run.png`.
+This is ``veilgrid simulate street --live``. The example street runs with a site process for each
+home. Its time zone is chosen so that the run begins in a given hour. The households are those of
+``backtest --hardware``, and talk MQTT only.
 """
 
-import argparse
 import contextlib
 import json
 import queue
+import shutil
+import socket
 import subprocess
 import sys
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 import numpy as np
 import paho.mqtt.client as mqtt
+from paho.mqtt.enums import CallbackAPIVersion
 
-from tests.e2e.test_device_link import mosquitto
-from tests.support.community import veilgrid
-from tests.support.free_ports import free_ports
-from tests.support.simulated_homes import command_of, topic_and_payload
 from veilgrid.admin.next_day import set_toml_keys
 from veilgrid.backtesting.hardware import HARDWARE
 from veilgrid.backtesting.household import Household
 from veilgrid.community.settings import node_files, read_settings
+from veilgrid.control.site.messages import GRID, Command, Reading
+from veilgrid.errors import RunAborted, SetupError
 from veilgrid.feeds.mqtt import Broker
 from veilgrid.forecast.rolling import slice_scenario
+from veilgrid.grid.devices import Battery, HeatPump
 from veilgrid.node.health import query_health
 from veilgrid.scenario.folders import open_scenario, save_scenario
+from veilgrid.study.community.homes import to_sample
+from veilgrid.study.loopback_committee import find_free_ports
 
-HOMES = [f"home-{number}" for number in range(1, 7)]
-INTERVAL_S = 900
-_START_TIMEOUT_S = 900.0
-_OFFSET = 30
-_VEILGRID = [sys.executable, "-c", "import sys; from veilgrid.cli import main; sys.exit(main())"]
+HOMES: Final = [f"home-{number}" for number in range(1, 7)]
+INTERVAL_S: Final = 900
+_START_TIMEOUT_S: Final = 900.0
+_OFFSET: Final = 30
+
+
+def topic_and_payload(bus: str, reading: Reading) -> tuple[str, str]:
+    """Return the MQTT message in which a home publishes one reading of its simulated household."""
+    owner = f"sites/{bus}/meter" if reading.device == GRID else reading.device
+    sample = to_sample(reading)
+    text = f"{sample.value:.0f}" if reading.quantity == "plugged" else f"{sample.value:.6f}"
+    return f"veilgrid/{owner}/{sample.key}/set", text
+
+
+def command_of(device: str, setpoint: Mapping[str, Any], now_s: float) -> Command:
+    """Return what a device does with ``DEVICE/setpoint``; it obeys ``valid_until``."""
+    if setpoint.get("mode", "local") == "local":
+        return Command(device, "normal", 0.0)
+    if datetime.fromisoformat(setpoint["valid_until"]).timestamp() <= now_s:
+        return Command(device, "normal", 0.0)
+    return Command(device, setpoint.get("command", "power"), setpoint["kw"])
+
+
+def find_mosquitto() -> str:
+    """Return the broker's program, or raise `SetupError`."""
+    if program := shutil.which("mosquitto") or shutil.which("mosquitto", path="/usr/sbin"):
+        return program
+    raise SetupError("the MQTT broker mosquitto is not installed; install it, and try again")
 
 
 class LiveRun:
-    """The deployment, the households, and the record of what they did."""
+    """The deployment, the households, and the record of what they did.
 
-    def __init__(self, folder: Path, local_hour: int, hardware: str, *init_options: str) -> None:
-        self.folder, self.dso, self.hardware = folder, folder / "dso", HARDWARE[hardware]
+    ``veilgrid`` runs a command, given its arguments.
+    """
+
+    def __init__(
+        self,
+        veilgrid: Callable[..., object],
+        folder: Path,
+        local_hour: int,
+        hardware: str,
+        init_options: Sequence[str] = (),
+    ) -> None:
+        self.folder = folder
+        self.dso = folder / "dso"
+        self.hardware = HARDWARE[hardware]
         ahead = (local_hour - datetime.now(UTC).hour + 12) % 24 - 12
         self.zone = ZoneInfo(f"Etc/GMT{-ahead:+d}")
-        self.broker = Broker(host="127.0.0.1", port=free_ports(1))
-        self.client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2)
+        self._first_port = find_free_ports(2 * _OFFSET + 2)
+        self.broker = Broker(host="127.0.0.1", port=self._first_port + 2 * _OFFSET)
+        self.client = mqtt.Client(CallbackAPIVersion.VERSION2)
         self.inbox: queue.SimpleQueue[tuple[str, str]] = queue.SimpleQueue()
         self.processes: list[subprocess.Popen[bytes]] = []
         self.series: dict[str, list[float]] = defaultdict(list)
         self.changes: dict[str, list[tuple[float, str, float]]] = defaultdict(list)
-        self.messages, self.rejections = Counter[str](), set[str]()
-        self._set_up(init_options)
+        self.messages = Counter[str]()
+        self.rejections = set[str]()
+        self._set_up(veilgrid, init_options)
 
-    def _set_up(self, init_options: tuple[str, ...]) -> None:
+    def _set_up(self, veilgrid: Callable[..., object], init_options: Sequence[str]) -> None:
         street, today = self.folder / "street", datetime.now(self.zone).date()
         veilgrid("new", "street", street, "--time-zone", self.zone.key, "--day", today)
         settings = street / "scenario.toml"
@@ -68,12 +107,13 @@ class LiveRun:
         scenario = open_scenario(street)
         if self.hardware.has_modes:
             devices = [
-                replace(device, live_control="modes") if device.kind == "battery" else device
+                replace(device, live_control="modes") if isinstance(device, Battery) else device
                 for device in scenario.devices
             ]
             scenario = replace(scenario, devices=tuple(devices))
             street = save_scenario(scenario, self.folder / "street-modes")
-        self.scenario, ports, requests = scenario, free_ports(2 * _OFFSET), []
+        self.scenario = scenario
+        ports, requests = self._first_port, list[object]()
         for number, home in enumerate(HOMES):
             veilgrid(
                 "join", self.folder / home, "--bus", home, "--base-port", ports + 16 + 2 * number
@@ -84,7 +124,7 @@ class LiveRun:
             *("--closes", "23:59", "--zone", self.zone.key, "--community-price", "dynamic"),
             *init_options,
         )
-        keys = {"bulletin_port": free_ports(1), "service_offset": _OFFSET, "patience_s": 300}
+        keys = {"bulletin_port": self.broker.port + 1, "service_offset": _OFFSET, "patience_s": 300}
         path = self.dso / "deployment.toml"
         path.write_text(set_toml_keys(path.read_text(), {k: str(v) for k, v in keys.items()}))
         veilgrid("key", "rotate", self.dso)
@@ -96,43 +136,58 @@ class LiveRun:
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
         """Run the broker and all processes, and wait for today's plan."""
-        with mosquitto(self.broker, self.folder):
-            self.client.on_message = lambda _client, _data, message: self.inbox.put(
-                (message.topic, message.payload.decode())
-            )
-            self.client.connect(self.broker.host, self.broker.port)
-            topics = ("+/setpoint", "+/power", "+/taken", "sites/+/meter/taken")
-            self.client.subscribe([(f"veilgrid/{topic}", 0) for topic in topics])
-            self.client.loop_start()
-            try:
-                configs = {path.stem: path for path in node_files(self.dso)}
-                configs |= {f"{home}-site": self._config(home) for home in HOMES}
-                for config in configs.values():
-                    with (self.folder / f"{config.stem}.log").open("ab") as log:
-                        command = [*_VEILGRID, "node", config]
-                        self.processes.append(subprocess.Popen(command, stdout=log, stderr=log))
-                self._await_plan()
-                yield
-            finally:
-                for process in self.processes:
-                    process.terminate()
-                for process in self.processes:
-                    with contextlib.suppress(subprocess.TimeoutExpired):
-                        process.wait(20)
-                    process.kill()
-                self.client.disconnect()
-                self.client.loop_stop()
+        try:
+            self._start_broker()
+            configs = {path.stem: path for path in node_files(self.dso)}
+            configs |= {f"{home}-site": self._config(home) for home in HOMES}
+            for name, config in configs.items():
+                self._start(name, sys.executable, "-m", "veilgrid", "node", config)
+            logs = [self.folder / f"{home}-site.log" for home in HOMES]
+            self._wait(lambda: all("the day-ahead sums of" in log.read_text() for log in logs))
+            yield
+        finally:
+            self.client.disconnect()
+            self.client.loop_stop()
+            for process in self.processes:
+                process.terminate()
+            for process in self.processes:
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    process.wait(20)
+                process.kill()
+
+    def _start(self, name: str, *command: str | Path) -> None:
+        with (self.folder / f"{name}.log").open("ab") as log:
+            self.processes.append(subprocess.Popen(command, stdout=log, stderr=log))  # noqa: S603
+
+    def _start_broker(self) -> None:
+        host, port = self.broker.host, self.broker.port
+        settings = self.folder / "mosquitto.conf"
+        settings.write_text(f"listener {port} {host}\nallow_anonymous true\n")
+        self._start("mosquitto", find_mosquitto(), "-c", settings)
+
+        def is_listening() -> bool:
+            with socket.socket() as probe:
+                return probe.connect_ex((host, port)) == 0
+
+        self._wait(is_listening)
+        self.client.on_message = lambda _client, _data, message: self.inbox.put(
+            (message.topic, message.payload.decode())
+        )
+        self.client.connect(host, port)
+        topics = ("+/setpoint", "+/power", "+/taken", "sites/+/meter/taken")
+        self.client.subscribe([(f"veilgrid/{topic}", 0) for topic in topics])
+        self.client.loop_start()
 
     def _config(self, home: str) -> Path:
         return self.folder / home / "nodes" / f"{home}-site.toml"
 
-    def _await_plan(self) -> None:
-        logs = [self.folder / f"{home}-site.log" for home in HOMES]
-        deadline = time.monotonic() + _START_TIMEOUT_S
-        while not all("the day-ahead sums of" in log.read_text() for log in logs):
-            assert all(process.poll() is None for process in self.processes), "a process has ended"
-            assert time.monotonic() < deadline, f"there is no plan; see the logs in {self.folder}"
-            time.sleep(1.0)
+    def _wait(self, is_ready: Callable[[], bool]) -> None:
+        deadline_s = time.monotonic() + _START_TIMEOUT_S
+        while not is_ready():
+            has_ended = any(process.poll() is not None for process in self.processes)
+            if has_ended or time.monotonic() > deadline_s:
+                raise RunAborted(f"the street has not started; see the logs in {self.folder}")
+            time.sleep(0.5)
 
     def _households(self, now_s: float) -> dict[str, Household]:
         """Return the households at the start of the present interval, with half-full stores."""
@@ -141,14 +196,14 @@ class LiveRun:
         stored_mwh = {
             device.name: 0.5 * device.energy_max_mwh
             for device in self.scenario.devices
-            if device.kind in ("battery", "heat_pump")
+            if isinstance(device, Battery | HeatPump)
         }
         rest = slice_scenario(self.scenario, first, horizon.interval_count, stored_mwh)
         return {home: Household.of(rest, home, self.hardware, n) for n, home in enumerate(HOMES)}
 
     def run(self, minutes: float) -> None:
         """Let the households live for some minutes, and record them every second."""
-        began_s, setpoints = time.time(), dict[str, dict]()
+        began_s, setpoints = time.time(), dict[str, dict[str, Any]]()
         households = self._households(began_s)
         for household in households.values():
             household.advance(began_s)
@@ -164,7 +219,7 @@ class LiveRun:
             for home, household in households.items():
                 for reading in household.advance(now_s):
                     self.client.publish(*topic_and_payload(home, reading))
-                self.series[home].append(household._grid_kw)
+                self.series[home].append(household.grid_kw)
                 for name, appliance in household.appliances.items():
                     self.series[name].append(-appliance.demand)
                     command = command_of(name, setpoints.get(name, {}), now_s)
@@ -173,7 +228,7 @@ class LiveRun:
                         household.send(command)
             time.sleep(1.0 - time.time() % 1.0)
 
-    def summary(self) -> dict:
+    def summary(self) -> dict[str, Any]:
         """Return the counts of commands and signals, and every warning of the homes."""
         health = {h: query_health(read_settings(self._config(h)).file.status)[1] for h in HOMES}
         total_kw = np.sum([self.series[home] for home in HOMES], axis=0)
@@ -210,7 +265,8 @@ class LiveRun:
         figure = Figure(figsize=(12, 3.0 + 1.4 * len(self.changes)), layout="constrained")
         ratios = [2.2] + [1] * len(self.changes)
         top, *rows = figure.subplots(len(ratios), sharex=True, height_ratios=ratios)
-        total_kw, mean_kw = np.sum([self.series[home] for home in HOMES], axis=0), []
+        total_kw = np.sum([self.series[home] for home in HOMES], axis=0)
+        mean_kw: list[float] = []
         for interval in np.unique(intervals):
             part = total_kw[intervals == interval]
             mean_kw += [*(np.cumsum(part) / np.arange(1, len(part) + 1))]
@@ -234,29 +290,5 @@ class LiveRun:
                 axes.axvline(self._time(INTERVAL_S * interval), color="0.3", linestyle=":")
         for axes in (top, rows[0]):
             axes.legend(loc="lower right", fontsize=8)
-        rows[-1].xaxis.set_major_formatter(DateFormatter("%H:%M:%S"))
+        rows[-1].xaxis.set_major_formatter(DateFormatter("%H:%M:%S"))  # type: ignore[no-untyped-call, unused-ignore]
         figure.savefig(path, dpi=100)
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("minutes", type=float)
-    parser.add_argument("folder", type=Path, help="a new folder for the deployment and the results")
-    parser.add_argument("--local-hour", type=int, default=18, choices=range(1, 22))
-    parser.add_argument("--hardware", default="typical", choices=("typical", "modes"))
-    options = parser.parse_args()
-    options.folder.mkdir(parents=True)
-    run = LiveRun(options.folder.absolute(), options.local_hour, options.hardware)
-    with run.running():
-        print(f"planned; the households run for {options.minutes:g} minutes", flush=True)
-        try:
-            run.run(options.minutes)
-        finally:
-            run.plot(options.folder / "live-run.png")
-        summary = json.dumps(run.summary(), indent=2)
-    (options.folder / "summary.json").write_text(summary)
-    print(summary)
-
-
-if __name__ == "__main__":
-    main()

@@ -1,52 +1,57 @@
 """A member that tries to read a neighbour's demand from the live signal when that home drops out.
 
-Usage: python -m tests.support.signal_observer [FOLDER]
-
-The folder has hourly ``load_p_kw.csv`` and ``available_kw.csv`` of at least six homes. Without one,
-the homes are synthetic. In both cases, 40 % of each hour's load is turned into random appliances of
-1 to 3 kW that run for 1 to 10 minutes.
+This is ``veilgrid audit --live-signal``. It takes the hourly means of a scenario's homes, and can
+turn a share of each hour's load into random appliances of 1 to 3 kW that run for 1 to 10 minutes.
 
 The observer is given every advantage that a member could have. It knows when the home drops out, it
 subtracts its own offer, and it knows what all devices offer. Its own offer is so wide that the
 position never reaches an end of its range. It thus reads the noisy sum of the others' demands.
 """
 
-import sys
+from typing import Final
 
 import numpy as np
-import pandas as pd
 
-from tests.support.recorded_days import community_tables
 from veilgrid.control.clearing import BUY_POSITION, CURVE_LENGTH, OFFER_LENGTH, SELL_POSITION
 from veilgrid.control.signal import FADE_S, NOISE_KW, LiveSignal, SignalRules
+from veilgrid.errors import Finding, InputError, invariant
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.scenario import Scenario
 
-HOMES, SLOTS_PER_INTERVAL, FADE = 6, 15, FADE_S // 60
+HOMES: Final = 6
+SLOTS_PER_INTERVAL: Final = 15
+FADE: Final = FADE_S // 60
+_DAY_MINUTES: Final = 1440
 _KW_PER_POSITION = 2.0
 """The slope of the observer's curve. It reads the sum to 8 W, having centred the curve on it."""
 _MIDDLE = (BUY_POSITION + SELL_POSITION) / 2
 _WIDE = np.append(_KW_PER_POSITION * (np.arange(CURVE_LENGTH) - _MIDDLE), 0.0)
 
 
-def minutely_kw(load_kw, pv_kw, random: np.random.Generator, appliance_share: float) -> np.ndarray:
+def minutely_kw(
+    load_kw: Floats, pv_kw: Floats, random: np.random.Generator, appliance_share: float
+) -> Floats:
     """Return a home's net demand in each minute, from hourly values."""
     hours = np.arange(len(load_kw))
     net = np.interp(
         np.arange(60 * len(hours)) / 60, hours + 0.5, (1 - appliance_share) * load_kw - pv_kw
     )
-    for hour in np.repeat(hours, random.poisson(appliance_share * load_kw / (2 * 5.5 / 60))):
+    for hour in np.repeat(
+        hours, random.poisson(appliance_share * load_kw.clip(0.0) / (2 * 5.5 / 60))
+    ):
         start = 60 * hour + random.integers(60)
         net[start : start + random.integers(1, 11)] += random.uniform(1, 3)
-    return net
+    return np.asarray(net)
 
 
-def offered_kw(net_kw: np.ndarray) -> np.ndarray:
+def offered_kw(net_kw: Floats) -> Floats:
     """Return each slot's offer: the interval's mean if the present power persists."""
     power = net_kw.reshape(-1, SLOTS_PER_INTERVAL)
     remaining = SLOTS_PER_INTERVAL - np.arange(SLOTS_PER_INTERVAL)
-    return ((power.cumsum(axis=1) - power + power * remaining) / SLOTS_PER_INTERVAL).ravel()
+    return np.ravel(power.cumsum(axis=1) - power + power * remaining) / SLOTS_PER_INTERVAL
 
 
-def observe(offers_kw: np.ndarray, dropout: int, noise_kw: float, seed: int) -> np.ndarray:
+def observe(offers_kw: Floats, dropout: int, noise_kw: float, seed: int) -> Floats:
     """Return the sums read around a drop-out of the first home, from half an hour before it."""
     signal = LiveSignal(range(HOMES), SignalRules(noise=noise_kw, interval_s=900.0), seed)
     sums = []
@@ -58,40 +63,49 @@ def observe(offers_kw: np.ndarray, dropout: int, noise_kw: float, seed: int) -> 
         }
         offers[HOMES - 1] = _WIDE - level
         position = signal.step(offers, remaining=1 - slot % SLOTS_PER_INTERVAL / SLOTS_PER_INTERVAL)
-        sums.append(level - _KW_PER_POSITION * (position - _MIDDLE))
+        invariant(position is not None, "five of six homes are a quorum")
+        sums.append(level - _KW_PER_POSITION * ((position or 0.0) - _MIDDLE))
     return np.array(sums)
 
 
 def recovered(
-    load_kw, pv_kw, event_count: int, noise_kw: float = NOISE_KW, appliance_share: float = 0.4
+    load_kw: Floats,
+    pv_kw: Floats,
+    event_count: int,
+    noise_kw: float = NOISE_KW,
+    appliance_share: float = 0.4,
+    seed: int = 0,
 ) -> dict[str, float]:
     """Return the share of drop-outs in which each method finds the demand to within 100 W.
 
     The demand is the home's last offer, or its last power if that is found more often. Each method
     is tried with many windows, and the best window counts.
     """
-    random = np.random.default_rng(0)
+    random = np.random.default_rng(seed)
     net = np.array(
         [minutely_kw(*pair, random, appliance_share) for pair in zip(load_kw, pv_kw, strict=True)]
     )
-    offers, sums, truths, habits = np.array([*map(offered_kw, net)]), [], [], []
+    offers = np.array([*map(offered_kw, net)])
+    observed, truths, habits = [], [], []
     usual = np.median(net.reshape(len(net), -1, 24, 60), axis=(1, 3))
-    for seed in range(event_count):
+    for event in range(event_count):
         homes = random.permutation(len(net))[: HOMES - 1]
-        dropout = random.integers(FADE, net.shape[1] - 2 * FADE)
-        sums.append(observe(offers[homes], dropout, noise_kw, seed))
+        dropout = int(random.integers(FADE, net.shape[1] - 2 * FADE))
+        observed.append(observe(offers[homes], dropout, noise_kw, seed * event_count + event))
         truths.append([offers[homes[0], dropout - 1], net[homes[0], dropout - 1]])
         habits.append(usual[homes[0], dropout // 60 % 24])
-    sums, weight = np.array(sums), np.clip((2 * FADE - 1 - np.arange(3 * FADE)) / FADE, 0, 1)
+    sums = np.array(observed)
+    weight = np.clip((2 * FADE - 1 - np.arange(3 * FADE)) / FADE, 0, 1)
 
-    def difference(count: int, gap: int) -> np.ndarray:
+    def difference(count: int, gap: int) -> Floats:
         after = sums[:, FADE + gap : FADE + gap + count]
-        return sums[:, FADE - count : FADE].mean(axis=1) - after.mean(axis=1)
+        return np.asarray(sums[:, FADE - count : FADE].mean(axis=1) - after.mean(axis=1))
 
-    def fit(margin: int, degree: int) -> np.ndarray:
+    def fit(margin: int, degree: int) -> Floats:
         window = slice(FADE - margin, 2 * FADE + margin)
         trend = np.vander(np.arange(3.0 * FADE)[window], degree + 1)
-        return sums[:, window] @ np.linalg.pinv(np.column_stack([weight[window], trend]))[0]
+        inverse = np.linalg.pinv(np.column_stack([weight[window], trend]))
+        return np.asarray(sums[:, window] @ inverse[0])
 
     counts = (1, 2, 5, 10, 15, 30)
     estimates = {
@@ -110,19 +124,25 @@ def recovered(
     }
 
 
-def synthetic_homes() -> tuple[np.ndarray, np.ndarray]:
-    """Return the hourly load and generation of six homes for two weeks."""
-    tables = community_tables(days=14, homes=HOMES)
-    return tables["load_p_kw"].to_numpy().T, tables["available_kw"].to_numpy().T
+def hourly_homes(scenario: Scenario) -> tuple[Floats, Floats]:
+    """Return the load and the available generation of the customers in kW, (home, hour).
 
-
-if __name__ == "__main__":
-    series = synthetic_homes()
-    if len(sys.argv) > 1:
-        names = "load_p_kw", "available_kw"
-        series = [pd.read_csv(f"{sys.argv[1]}/{n}.csv", index_col=0).to_numpy().T for n in names]
-        series = [values[:, : values.shape[1] // 24 * 24] for values in series]
-    for appliance_share in (0.4, 0.0):
-        shares = recovered(*series, 2000, appliance_share=appliance_share)
-        results = (f"{method} {share:.1%}" for method, share in shares.items())
-        print(f"{appliance_share:.0%} appliances:", "; ".join(results))
+    Raises
+    ------
+    InputError
+        The scenario has too few homes, no whole day, or gaps.
+    """
+    buses = scenario.network.buses
+    rows = [row for row, bus in enumerate(buses) if bus.kind == "customer"]
+    minutes = scenario.horizon.minutes // _DAY_MINUTES * _DAY_MINUTES
+    names = [bus.name for bus in buses]
+    generation_mw = np.zeros_like(scenario.load_p_mw)
+    for device in scenario.devices:
+        generation_mw[names.index(device.bus)] += getattr(device, "available_mw", 0.0)
+    series_mw = np.array([scenario.load_p_mw[rows], generation_mw[rows]])
+    if len(rows) < HOMES - 1 or not minutes or np.isnan(series_mw).any():
+        problem = f"needs {HOMES - 1} customers with a whole day of readings, and no gaps"
+        raise InputError([Finding(scenario.name, problem, "try the bundled scenario street")])
+    by_minute = np.repeat(series_mw, scenario.horizon.interval_minutes, axis=2)[..., :minutes]
+    load_kw, pv_kw = 1e3 * by_minute.reshape(2, len(rows), -1, 60).mean(axis=3)
+    return load_kw, pv_kw

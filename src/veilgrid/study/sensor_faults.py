@@ -1,0 +1,64 @@
+"""What a wrong sensor or a lying member costs a community: ``veilgrid simulate --site-fault``."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+
+from veilgrid.backtesting.days import run_community
+from veilgrid.backtesting.inputs import Arguments, read_inputs
+from veilgrid.backtesting.replay import backtest
+
+
+@dataclass(frozen=True, kw_only=True)
+class FaultCost:
+    """The community's cost with one fault, or with none if ``site`` is empty.
+
+    Attributes
+    ----------
+    saving_share
+        The share of the saving that perfect foresight would give; None if there is none to gain.
+    events
+        What the controllers have reported.
+    """
+
+    site: str = ""
+    fault: str = ""
+    cost: float
+    saving_share: float | None
+    events: list[str]
+
+
+def fault_costs(
+    scenario: str,
+    first_day: str | None,
+    last_day: str | None,
+    hardware: str,
+    faults: Sequence[tuple[str, str]],
+) -> Iterator[FaultCost]:
+    """Yield the cost without faults, and then with each site's fault by itself.
+
+    One whole backtest gives the baselines, and only the controlled community is run again.
+
+    Raises
+    ------
+    InputError
+        The scenario, a day or a fault is invalid.
+    """
+    arguments = partial(Arguments, first_day=first_day, last_day=last_day, hardware=hardware)
+    cases = [read_inputs(scenario, arguments(faults=dict([pair]))) for pair in faults]
+    sound = backtest(scenario, first_day, last_day, hardware=hardware)
+    events = [str(warning) for warning in sound.warnings]
+    yield FaultCost(cost=sound.cost, saving_share=sound.saving_share, events=events)
+    for (site, fault), inputs in zip(faults, cases, strict=True):
+        billing = inputs.billing
+        run = run_community(
+            inputs.history, inputs.period, inputs.options, billing.is_member, lambda _: None
+        )
+        cost = float(billing.costs(run.flows, is_shared=True).total.sum())
+        share = None
+        if sound.saving_share is not None:
+            share = (sound.cost_alone - cost) / (sound.cost_alone - sound.cost_perfect)
+        events = [
+            f"{len(days)} days from {days[0]}: {text}" for text, days in run.event_dates.items()
+        ]
+        yield FaultCost(site=site, fault=fault, cost=cost, saving_share=share, events=events)
