@@ -206,3 +206,23 @@ def test_the_cookie_that_another_port_receives_is_of_no_use_there(community, com
             for guess in (STORED_TOKEN, *phone.cookies.values()):
                 response = phone.request(method, path, data={"token": guess}, files=files)
                 assert response.status_code in (401, 403), path
+
+
+@pytest.mark.parametrize("command", ["serve", "home"])
+def test_a_browsers_cookie_reads_nothing_even_from_its_own_address(community, command):
+    """Behind a proxy or in a container, a server on another port may seem to be that browser."""
+    app, address = application_of(community, command, "--require-login"), "192.0.2.20"
+    phone = Browser(app, address)
+    login = {"data": {"token": TOKEN}, "auth": ("", TOKEN), "headers": {"origin": "null"}}
+    first, *later = phone.post("/login", **login).history
+    if command == "home":
+        assert (first.status_code, first.cookies) == (307, {})
+        path = later[0].url.path.replace("login", "api/member")
+        assert phone.get(path).status_code == 200
+        assert Browser(app, address).get(path).status_code == 401
+    (everywhere,) = [cookie for cookie in phone.cookies.jar if cookie.path == "/"]
+    for sent in ([everywhere], phone.cookies.jar):
+        headers = {"cookie": "; ".join(f"{cookie.name}={cookie.value}" for cookie in sent)}
+        responses = request_all(app, (address, headers, "1.1"), every_route(app))
+        answered = {path for (_, path), answer in responses.items() if not is_turned_away(answer)}
+        assert answered <= {"/api/health", "/login", "/static/1"}

@@ -3,8 +3,10 @@
 Reading needs a login, unless the request `is_local`. A change needs the token itself, or the form
 key, which only a request with the token or from the trusted proxy receives.
 
-A browser sends its cookies to every port of a host, so the login's cookie allows only reading, and
-only from the client that has logged in. That also prevents cross-site request forgery.
+A browser sends its cookies to every port of a host. Its cookie for all paths therefore allows
+nothing, and only makes the pages show their forms. It reads with the token as a password, or with a
+cookie that it sends only below a secret path, which another port does not know. A program that logs
+in gets a cookie for reading on all paths. Each cookie is valid only for the client that got it.
 """
 
 import base64
@@ -31,6 +33,8 @@ TOKEN_LENGTH_MIN = 16
 ADDRESSES_MAX = 1024
 SESSION_COOKIE = "veilgrid"
 """The cookie of a browser that has presented the token in a planning form."""
+PATH_COOKIE = "veilgrid-reading"
+_SCOPE_KEY = "veilgrid.is_below_secret_path"
 LOGIN_AGE_S = 365 * 86_400
 _PROXY_HEADER_PARTS = (
     "forwarded",
@@ -125,17 +129,38 @@ class Token:
         """The name of the login's cookie. All servers on one host receive the same cookies."""
         return f"{SESSION_COOKIE}-{self.derive_key('cookie name')[:8]}"
 
+    @property
+    def secret_path(self) -> str:
+        """The first part of the paths below which a browser sends its cookie for reading."""
+        return f"s-{self.derive_key('path')[:32]}"
+
     def session(self, request: Request) -> str:
-        """Return the value of the login's cookie, which is valid only for this request's client."""
-        address = request.client.host if request.client else ""
-        forwarded = [request.headers.getlist(name) for name in ("x-forwarded-for", "x-real-ip")]
-        return self.derive_key(f"session {address} {_client_user(request)} {forwarded!a}")
+        """Return the cookie for all paths that a request with the token gets."""
+        return self._client_key(request, "forms" if is_from_browser(request) else "session")
+
+    def path_session(self, request: Request) -> str:
+        """Return the cookie for reading below `secret_path`."""
+        return self._client_key(request, "path session")
 
     def has_session(self, request: Request) -> bool:
-        """Return whether a request has the cookie that its own client got at a login."""
-        names = (self.cookie_name, SESSION_COOKIE)
-        cookies = [request.cookies[name] for name in names if name in request.cookies]
-        return any(is_equal(cookie, self.session(request)) for cookie in cookies)
+        """Return whether a request has any cookie that its own client got at a login."""
+        return self.may_read(request) or self._has_cookie(request, "forms")
+
+    def may_read(self, request: Request) -> bool:
+        """Return whether a request has a cookie that allows reading."""
+        if is_below_secret_path(request) and self._has_cookie(request, "path session"):
+            return True
+        return self._has_cookie(request, "session")
+
+    def _has_cookie(self, request: Request, purpose: str) -> bool:
+        expected = self._client_key(request, purpose)
+        names = (self.cookie_name, SESSION_COOKIE, PATH_COOKIE)
+        return any(is_equal(request.cookies.get(name, ""), expected) for name in names)
+
+    def _client_key(self, request: Request, purpose: str) -> str:
+        address = request.client.host if request.client else ""
+        forwarded = [request.headers.getlist(name) for name in ("x-forwarded-for", "x-real-ip")]
+        return self.derive_key(f"{purpose} {address} {_client_user(request)} {forwarded!a}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -163,6 +188,16 @@ class ReadAccess:
 def is_equal(presented: str, expected: str) -> bool:
     """Compare a client's text with a key in constant time."""
     return hmac.compare_digest(presented.encode("utf-8", "replace"), expected.encode())
+
+
+def is_from_browser(request: Request) -> bool:
+    """Return whether a browser has posted a request; each names an origin, if only ``null``."""
+    return "origin" in request.headers
+
+
+def is_below_secret_path(request: Request) -> bool:
+    """Return whether the request's path began with `Token.secret_path`, which has been removed."""
+    return _SCOPE_KEY in request.scope
 
 
 def is_local(request: Request) -> bool:
@@ -237,8 +272,8 @@ def is_authorised(request: Request, token: Token, trusted_proxy: str = "") -> bo
 
 
 def is_logged_in(request: Request, token: Token, trusted_proxy: str = "") -> bool:
-    """Return whether a request `is_authorised`, or has the cookie of its client's login."""
-    return is_authorised(request, token, trusted_proxy) or token.has_session(request)
+    """Return whether a request `is_authorised`, or has a cookie that allows reading."""
+    return is_authorised(request, token, trusted_proxy) or token.may_read(request)
 
 
 def _is_from(scope: Scope, address: str) -> bool:
@@ -280,11 +315,22 @@ class SecurityMiddleware:
             await send({"type": "websocket.close", "code": 1008})
             return
         send_with_headers = _with_headers(send, is_framed=_is_from(scope, self._trusted_proxy))
+        scope = self._without_secret_path(scope)
         rejection = self._rejection(scope)
         if rejection is not None:
             await rejection(scope, receive, send_with_headers)
             return
         await self._app(scope, _limit_body(receive, self._body_limit(scope)), send_with_headers)
+
+    def _without_secret_path(self, scope: Scope) -> Scope:
+        access = self._access
+        if access is None or access.token is None or not access.has_login_page:
+            return scope
+        first, slash, rest = scope["path"][1:].partition("/")
+        if not (slash and is_equal(first, access.token.secret_path)):
+            return scope
+        raw_path = (scope.get("raw_path") or b"")[len(first) + 1 :]
+        return {**scope, "path": f"/{rest}", "raw_path": raw_path, _SCOPE_KEY: True}
 
     def _body_limit(self, scope: Scope) -> int:
         is_upload = scope["path"] in (UPLOAD_ROUTE, METER_FILES_ROUTE)

@@ -12,7 +12,13 @@ from starlette.responses import RedirectResponse, Response
 
 from veilgrid.i18n.notices import as_finding, make_notice
 from veilgrid.web.forms.fields import text_of
-from veilgrid.web.middleware import LOGIN_AGE_S, Token
+from veilgrid.web.middleware import (
+    LOGIN_AGE_S,
+    PATH_COOKIE,
+    Token,
+    is_below_secret_path,
+    is_from_browser,
+)
 from veilgrid.web.rendering import allows_change, form_key, render_page, state_of
 
 FORM_MEDIA_TYPE: Final = "application/x-www-form-urlencoded"
@@ -74,12 +80,19 @@ def login_page(request: Request) -> Response:
 
 
 async def log_in(request: Request) -> Response:
-    """Exchange the token for a cookie that allows this client to read."""
+    """Exchange the token for the cookies of this client."""
     token = _token(request)
     if not token.matches(text_of(await read_form(request), "token")):
         problem = as_finding(make_notice("wrong_token", "The token is wrong."))
         return render_page(request, "member_login.html.j2", None, 401, problems=[problem])
-    response, session = RedirectResponse("./", 303), token.session(request)
+    response = RedirectResponse("./", 303)
+    if is_below_secret_path(request):
+        # Without a path, the cookie has that of this request, including any prefix of a proxy.
+        session = token.path_session(request)
+        response.set_cookie(PATH_COOKIE, session, max_age=LOGIN_AGE_S, path=None, httponly=True)
+    elif is_from_browser(request) and state_of(request).home is not None:
+        return RedirectResponse(f"{token.secret_path}/login", 307)  # The form is posted again.
+    session = token.session(request)
     response.set_cookie(token.cookie_name, session, max_age=LOGIN_AGE_S, httponly=True)
     return response
 

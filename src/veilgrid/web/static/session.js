@@ -3,7 +3,8 @@
 // A browser sends a cookie to every port of a host, but gives this storage to no other port.
 (function () {
   const { root, placeholder } = document.currentScript.dataset;
-  const name = "veilgrid token " + new URL(root, location.href).pathname;
+  const secretPath = /s-[0-9a-f]{32}\/$/;
+  const name = "veilgrid token " + new URL(root, location.href).pathname.replace(secretPath, "");
   const retryMs = 10000;
 
   document.addEventListener("submit", (event) => {
@@ -17,7 +18,7 @@
   if (!login) return;
   if (login.hasAttribute("data-rejected")) localStorage.removeItem(name);
 
-  // The cookie is valid for one client address, so a device that has moved logs in again.
+  // The cookie is valid for one client address and below the secret path. Elsewhere, log in again.
   function storedToken() {
     if (Date.now() - Number(sessionStorage.getItem(name)) < retryMs) return "";
     return localStorage.getItem(name);
