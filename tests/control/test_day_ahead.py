@@ -32,6 +32,7 @@ from veilgrid.coordination.baselines import (
     stack_site_problems,
 )
 from veilgrid.errors import InputError
+from veilgrid.feeds.amounts import read_amounts
 from veilgrid.forecast.history import open_history
 from veilgrid.forecast.rolling import device_name, expand_sessions, slice_scenario
 from veilgrid.grid.lindistflow import Limits
@@ -267,6 +268,7 @@ def bid_day(recorded, site, tmp_path, limit_mw=np.inf):
         limit_mw=(limit_mw,) * 24,
         estimated={},
         warnings=(),
+        amounts=read_amounts(site.deployment),
     )
     closed = snapshot_at_gate_closure(site, PlanningRun(0.0, run_id), inputs)
     bid = open_scenario(closed.data_folder)
