@@ -268,7 +268,8 @@ def _run_live(street: _LiveStreet) -> int:
     commands = click.get_current_context().find_root().command
 
     def run_command(*arguments: object) -> None:
-        with contextlib.redirect_stdout(io.StringIO()):
+        output = io.StringIO()
+        with contextlib.redirect_stdout(output), contextlib.redirect_stderr(output):
             commands.main([*map(str, arguments)], standalone_mode=False)
 
     folder.mkdir(parents=True)
