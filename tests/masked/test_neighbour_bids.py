@@ -112,6 +112,20 @@ def test_no_scale_of_a_bid_gets_a_solution_accepted_that_is_off_by_more_than_all
     assert 30 < accepted_count < 270
 
 
+def test_an_overstated_range_lets_a_site_claim_no_loss() -> None:
+    """The other sites would pay for that loss, by make-whole payments."""
+    profile = replace(PROFILE, power_range_pu=1e6 * PROFILE.power_range_pu)
+    bid = PlainBid(SITE, DIVIDED.standalone[1])
+    best = DeviceSolver(SITE).solve(REQUEST)
+    alone = LocalSolution(PROFILE.forecast, PROFILE.forecast_cost)
+    gain = objective(REQUEST, alone) - objective(REQUEST, best)
+    for extra_cost, is_accepted in ((0.0, True), (gain + 1.0, False)):
+        vectors = best.setpoints.tobytes(), b"", best.demand.tobytes()
+        used = UsedSolution(0, 0, *vectors, best.device_cost + extra_cost)
+        assert extra_cost < allowed_error(profile, REQUEST)
+        assert (verified_solution(profile, bid, REQUEST, used) is not None) is is_accepted
+
+
 def objective(request: SolveRequest, solution: LocalSolution) -> float:
     price = request.price + request.curvature @ solution.demand / 2.0
     return float((price * solution.demand).sum()) + solution.device_cost

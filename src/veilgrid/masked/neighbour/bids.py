@@ -116,16 +116,17 @@ def is_accurate(
     """Check a solution and its error against public numbers.
 
     It must also stay near the site's range, and be no worse than the forecast, which caps the loss
-    for which a site can claim a make-whole payment. ``share`` is the share of the validators'
-    tolerances that applies.
+    for which a site can claim a make-whole payment. That cap must not grow with the range, which a
+    site can overstate. ``share`` is the share of the validators' tolerances that applies.
     """
     values = solution.values
     tolerance = share * allowed_error(profile, request)
     distance = np.abs(values.demand - profile.forecast).max()
     forecast = LocalSolution(profile.forecast, profile.forecast_cost)
+    loss = _objective(request, values) - _objective(request, forecast)
     return bool(
         solution.error <= tolerance
-        and _objective(request, values) - _objective(request, forecast) <= tolerance
+        and loss <= share * allowed_error(profile.at_forecast(), request)
         and distance <= share * RANGE_FACTOR_MAX * _reach(profile)
         and abs(values.device_cost) <= share * COST_MAX
     )
