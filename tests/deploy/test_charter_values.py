@@ -240,9 +240,9 @@ def test_nobody_approves_values_that_the_files_do_not_give_and_they_need_notice(
         approved(state, ChangeCharter(replace(latest, values=own), digest(latest)))
         .charters[-1]
         .start_day
-        for own in (latest.values, dearer)
+        for own in (latest.values, dearer, b"")  # A conversion could fill the last with anything.
     ]
-    assert starts[0] == state.next_open_day < starts[1]
+    assert starts[0] == state.next_open_day < starts[1] == starts[2]
 
 
 @pytest.mark.parametrize("column", ["prepaid [EUR]", "Zähleranteil", "part of meter"])

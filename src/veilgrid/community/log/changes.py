@@ -199,7 +199,7 @@ def _change_charter(
     old, new = latest.charter.log_settings, charter.log_settings
     if (old.scheme, old.zone) != (new.scheme, new.zone):
         return Rejection.FIXED_SETTING
-    keeps_values = charter.values in (b"", state.encoded_values(len(state.charters) - 1))
+    keeps_values = charter.values == state.encoded_values(len(state.charters) - 1)
     is_rotation = keeps_values and is_key_rotation(latest.charter, charter)
     notice_days = 0 if is_rotation else state.charter_on(state.today).log_settings.notice_days
     # A corrupt party can hold the log's time back while another is down, but not t + 1 clocks.
