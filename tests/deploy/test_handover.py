@@ -18,8 +18,11 @@ from veilgrid.admin.members.host import Host
 from veilgrid.admin.members.invitations import decode_invitation
 from veilgrid.admin.members.join import join_with_invitation
 from veilgrid.admin.terms import community_terms
+from veilgrid.community.log.folder import certified_batches, export
+from veilgrid.community.log.records import Approve, Rejection
 from veilgrid.community.settings import DAILY_INPUTS_PORT_OFFSET
 from veilgrid.errors import InputError, SetupError
+from veilgrid.node.supervise import check_not_restored, run_host
 
 
 @pytest.fixture(scope="module")
@@ -135,3 +138,42 @@ def test_only_a_continuation_of_the_own_log_is_imported(
     started_too_early.world.run(5)
     with pytest.raises(InputError, match="contradicts the log"):
         started_too_early.call("charter", "import-log", "dso", new)
+
+
+def test_a_history_of_rejected_operations_is_imported_and_compared_too(
+    club: ChangingCommunity, founded: Path, tmp_path: Path
+) -> None:
+    """They leave the position unchanged, but a member cannot take other batches in their place."""
+    backup = shutil.copytree(club.dso, tmp_path / "backup")
+    started_too_early = ChangingCommunity(shutil.copytree(founded, tmp_path / "early"))
+    for community, key in ((club, b"one"), (started_too_early, b"other")):
+        answer = community.world.execute("operator", Approve(key))
+        assert answer.rejection is Rejection.UNKNOWN_PROPOSAL
+    veilgrid("charter", "export-log", club.dso, copy := tmp_path / "copy.log")
+    assert "now has the log" in veilgrid("charter", "import-log", backup, copy)
+    for process in Host.open(backup).processes:
+        assert certified_batches(export(process)) == certified_batches(copy.read_bytes())
+    with pytest.raises(InputError, match="contradicts the log"):
+        started_too_early.call("charter", "import-log", "dso", copy)
+
+
+def test_a_restored_quorum_does_not_start_before_a_members_log_is_imported(
+    club: ChangingCommunity, tmp_path: Path
+) -> None:
+    def restored(name: str) -> Path:
+        return shutil.copytree(
+            club.dso, tmp_path / name, ignore=shutil.ignore_patterns("*.journal")
+        )
+
+    check_not_restored(club.dso)
+    check_not_restored(restored("without members"))
+    club.join("cleo", club.invite("home-1", "cleo"))
+    club.start("cleo")
+    check_not_restored(club.dso)
+    folder = restored("with a member")
+    with pytest.raises(SetupError, match="has been restored"):
+        run_host(folder, (), print)
+    veilgrid("charter", "export-log", club.home / "cleo", copy := tmp_path / "copy.log")
+    veilgrid("charter", "import-log", folder, copy)
+    check_not_restored(folder)
+    check_not_restored(folder)

@@ -93,6 +93,9 @@ LOG_BASE: Final = StateKind("log/base.msgpack", _FAIL, encoding="msgpack")
 LOG_SEGMENTS: Final = StateKind("log/segments/{}.msgpack", _FAIL, encoding="msgpack")
 LOG_OUTBOX: Final = StateKind("log/outbox/{}.msgpack", _SET_ASIDE, encoding="msgpack")
 LOG_ANSWERS: Final = StateKind("log/answers/{}.json", _IGNORE, _RUN_DAYS)
+# A backup holds the first and leaves out the second, so the first alone shows a restore.
+LOG_STARTED: Final = StateKind("log/started", _IGNORE, encoding="bytes")
+LOG_NOT_RESTORED: Final = StateKind("log/started.journal", _IGNORE, encoding="bytes")
 UNEDITED_FILES: Final = StateKind("unedited-files.json", _SET_ASIDE)
 # Control.
 METER_HISTORY: Final = StateKind("meters/{}.json", _SET_ASIDE, _HISTORY_DAYS)
@@ -113,7 +116,7 @@ FLEXIBILITY: Final = StateKind("flexibility.json", _IGNORE, is_flushed=False)
 CONNECTION: Final = StateKind("connection.json", _FAIL)
 CONNECTOR_REPORT: Final = StateKind("connector-report.json", _IGNORE, is_flushed=False)
 COMMISSIONING: Final = StateKind("commissioning.json", _SET_ASIDE)
-WEATHER: Final = StateKind("weather.json", _SET_ASIDE, is_flushed=False)
+WEATHER: Final = StateKind("weather.json", _IGNORE, is_flushed=False)
 IMPORTED_HISTORY: Final = StateKind("imported-history.json", _SET_ASIDE)
 # Billing.
 PERIOD_RECORDS: Final = StateKind("billing/{}.json", _FAIL)

@@ -1,5 +1,6 @@
 """Run all processes of a deployment folder whose keys are on this host [deploy 3]."""
 
+import contextlib
 import signal
 import time
 from collections.abc import Callable, Sequence
@@ -16,6 +17,7 @@ from veilgrid.community.settings import (
     read_deployment,
     read_settings,
 )
+from veilgrid.community.state import LOG_NOT_RESTORED, LOG_STARTED, StateError
 from veilgrid.errors import SetupError, VeilgridError
 from veilgrid.node.process_lock import check_not_running
 from veilgrid.runtime.supervisor.lifecycle import Launched, Supervisor, spawn_python
@@ -65,10 +67,11 @@ def run_host(folder: Path, options: Sequence[str], log: Callable[[str], None]) -
     ------
     SetupError
         Files are missing or invalid, or processes are running already. The error lists all of them,
-        and no process has been started.
+        and no process has been started. A restored folder may also lack the latest log.
     """
     files = local_node_files(folder)
     _check_all_files(files)
+    check_not_restored(folder)
     with lifeline() as spawn_options:
         return _supervise(folder, files, partial(_launch_node, options, spawn_options), log)
 
@@ -143,6 +146,26 @@ def _check_all_files(files: Sequence[Path]) -> None:
             problems.append(str(error))
     if problems:
         raise SetupError("\n".join(problems))
+
+
+def check_not_restored(folder: Path) -> None:
+    """Raise a `SetupError` if a restore has turned the log back; otherwise mark this start.
+
+    A restore shows only if the backup has left the journals out, as that of the manual does.
+    """
+    processes = map(read_settings, local_node_files(folder))
+    stores = [own.state for own in processes if own.me.role == "party" and own.deployment.has_log]
+    count = sum(own.exists(LOG_STARTED) and not own.exists(LOG_NOT_RESTORED) for own in stores)
+    if count > 1:
+        # Imported here, so that other supervisors do not load the log.
+        from veilgrid.admin.members.host import Host
+        from veilgrid.admin.members.recovery import check_restored_parties
+
+        check_restored_parties(Host.open(folder), count)
+    for store in stores:
+        with contextlib.suppress(StateError):  # A party reports a full disk, and outlives it.
+            store.save(LOG_NOT_RESTORED, b"")
+            store.save(LOG_STARTED, b"")
 
 
 def _launch_node(options: Sequence[str], spawn_options: dict[str, Any], path: Path) -> Launched:

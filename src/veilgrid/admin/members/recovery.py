@@ -8,7 +8,25 @@ holds the certified log, so its copy takes the place of the other parties.
 from veilgrid.admin.members.host import Host
 from veilgrid.community.log import folder as log_folder
 from veilgrid.community.log.follower import is_extension
-from veilgrid.errors import Finding, InputError
+from veilgrid.community.log.records import quorum
+from veilgrid.community.state import LOG_STARTED
+from veilgrid.errors import Finding, InputError, SetupError
+
+
+def check_restored_parties(host: Host, count: int) -> None:
+    """Raise a `SetupError` if so many restored parties are a quorum, and other hosts follow it."""
+    if (informed := host.best_informed()) is None:
+        return
+    state = informed[1]
+    others = state.processes().keys() - {process.node for process in host.processes}
+    if others and count >= quorum(len(state.parties())):
+        raise SetupError(
+            f"{host.folder} has been restored from a backup, so its parties would certify a second "
+            "history of the log, which the other hosts reject; have those run "
+            "`veilgrid charter export-log`, and give each file to "
+            f"`veilgrid charter import-log {host.folder}`; if none of them has a copy, export and "
+            "import that of this folder"
+        )
 
 
 def export_log(host: Host) -> bytes:
@@ -22,6 +40,8 @@ def export_log(host: Host) -> bytes:
 def import_log(host: Host, data: bytes, where: str) -> bool:
     """Give a copy to each stopped process that is behind it; return whether there was one.
 
+    The host may then be started again.
+
     Raises
     ------
     SetupError
@@ -30,17 +50,24 @@ def import_log(host: Host, data: bytes, where: str) -> bool:
         The copy contradicts what a process holds. Nothing is changed then.
     """
     new = log_folder.verify_export(data, log_folder.log_id(host.main))
+    batches = log_folder.certified_batches(data)
     behind = []
     for process in host.processes:
         own = log_folder.read_state(process)
-        if own is not None and not (is_extension(own, new) or is_extension(new, own)):
+        own_batches = log_folder.certified_batches(log_folder.export(process))
+        pairs = [(own_batches[k], batches[k]) for k in own_batches.keys() & batches.keys()]
+        is_fork = any(ours and theirs and ours != theirs for ours, theirs in pairs)
+        if is_fork or (own and not (is_extension(own, new) or is_extension(new, own))):
             advice = "restore the backup again, and import the copy before the first start"
             raise InputError([Finding(where, f"contradicts the log of {process.node}", advice)])
-        if own is None or own.position < new.position:
+        # A batch of rejected operations leaves the position as it is, but it is history too.
+        if own is None or max(own_batches) < max(batches):
             behind.append(process)
     for process in behind:
         wal = log_folder.open_wal(process)
         wal.is_accepted = False
         wal.rewrite([])
         log_folder.install(process, data)
+    for process in host.processes:
+        process.state.delete(LOG_STARTED)
     return bool(behind)

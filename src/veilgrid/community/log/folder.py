@@ -105,6 +105,17 @@ def verify_export(data: bytes, expected_id: bytes) -> LogState:
     return state
 
 
+def certified_batches(data: bytes) -> dict[int, bytes]:
+    """Return the digests of the last batches that an export proves, by sequence number.
+
+    A checkpoint stands for its batch with an empty digest, if that batch has been compacted away.
+    """
+    exported = _decode(data)
+    follower = Follower(exported.genesis)
+    batches = extension_of(follower.extend(exported.extension)).batches
+    return {follower.head.stable: b""} | {own.proof.sequence: own.proof.digest for own in batches}
+
+
 def install(settings: Settings, data: bytes) -> None:
     """Give a new process the export that the caller has checked with `verify_export`.
 
