@@ -26,6 +26,13 @@ from veilgrid.cli.manual import complete_page
 ROOT = Path(__file__).parents[1]
 SOURCE = ROOT / "src" / "veilgrid"
 PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]
+#: The pages for those who have a checkout. An installed package has no folder `tests`.
+DEVELOPERS_PAGES = [
+    ROOT / "CONTRIBUTING.md",
+    ROOT / "docs" / "benchmarks.md",
+    *(ROOT / "docs" / "protocols").glob("*.md"),
+]
+USERS_PAGES = [page for page in PAGES if page not in DEVELOPERS_PAGES]
 BLOCK = re.compile(r"^```python\n(.*?)^```", re.DOTALL | re.MULTILINE)
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 OPTION = re.compile(r"[` ](--[a-z][a-z-]+)")
@@ -138,9 +145,31 @@ def test_the_page_on_the_command_line_has_every_command_with_every_option() -> N
 def test_the_pages_of_users_name_only_options_that_exist() -> None:
     options = [option for _, command in _commands() for option in command.params]
     names = {text for option in options for text in (*option.opts, *option.secondary_opts)}
-    for page in ("README.md", "docs/cli.md", "docs/deploy.md", "docs/guide.md", "docs/operator.md"):
-        named = set(OPTION.findall((ROOT / page).read_text("utf-8")))
-        assert named - names <= {"--help", *OTHER_PROGRAMS_OPTIONS}, page
+    for page in USERS_PAGES:
+        named = set(OPTION.findall(page.read_text("utf-8")))
+        assert named - names <= {"--help", *OTHER_PROGRAMS_OPTIONS}, _name(page)
+
+
+def _targets_that_need_tests() -> set[str]:
+    """Return the targets of the Makefile whose recipes run pytest or a module of `tests`."""
+    makefile = (ROOT / "Makefile").read_text("utf-8")
+    rules = re.findall(r"^([a-z-]+):.*\n((?:\t.*\n)+)", makefile, flags=re.MULTILINE)
+    return {target for target, recipe in rules if re.search(r"-m (pytest|tests\.)", recipe)}
+
+
+def test_no_page_of_users_names_a_command_that_needs_the_tests() -> None:
+    """Such a command stands with its figures in docs/benchmarks.md, or in CONTRIBUTING.md."""
+    targets = _targets_that_need_tests()
+    assert {"test", "flexibility"} <= targets
+    assert "demo" not in targets
+    pattern = re.compile(r"-m tests\.\S+|\bpytest\b|(?:`|^ {4})make ([a-z-]+)", re.MULTILINE)
+    found = [
+        (_name(page), command[0].strip("` "))
+        for page in USERS_PAGES
+        for command in pattern.finditer(page.read_text("utf-8"))
+        if command[1] is None or command[1] in targets
+    ]
+    assert found == [("README.md", "make test")]
 
 
 def test_the_operators_troubleshooting_table_quotes_real_messages() -> None:
