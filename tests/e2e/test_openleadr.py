@@ -49,3 +49,11 @@ def test_prices_and_limits_of_a_23_hour_day_arrive_from_openleadr() -> None:
     limits_mw = {12: 0.01, 17: 0.03, 18: 0.02}
     assert result["limit"] == pytest.approx([limits_mw.get(k, math.inf) for k in range(23)])
     assert "differ in 3 of 23 intervals" in result["warnings"][0]
+    subscribed_mw = {1: 0.001, 10: 0.008, 12: 0.005, 14: 0.006, 15: 0.006}
+    assert result["subscribed"] == pytest.approx([subscribed_mw.get(k, 0.04) for k in range(23)])
+    first, restarted, other = result["polls"]
+    assert first == restarted == {"hours": [[10, 11], [12, 13], [14, 16]], "problem": ""}
+    assert other["hours"] == [[10, 11], [14, 16]], "it may not read its assigned targets"
+    assert "if that is you, set targets" in other["problem"]
+    kinds = ("flexibili", "shortfall")
+    assert result["reports"] == [f"{name} {kind}" for name in ("lane", "street") for kind in kinds]

@@ -17,12 +17,14 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from nacl import pwhash
 
+from veilgrid.admin.operator.openadr import OpenAdrServer
 from veilgrid.community.daily.calendar import horizon_on
 from veilgrid.community.daily.sources import Source
 from veilgrid.feeds.http_client import fetch
@@ -31,7 +33,11 @@ from veilgrid.scenario.folders import open_scenario
 
 URL, DATABASE = "http://127.0.0.1:3000", "postgres://postgres@127.0.0.1:5432/postgres"
 SECRET = "secret-of-this-test"  # noqa: S105
-SCOPES = {"utility": "read_all,write_programs,write_events,write_vens_bl", "street": "read_targets"}
+SCOPES = {
+    "utility": "read_all,write_programs,write_events,write_vens_bl",
+    "street": "read_targets,read_ven_objects,write_reports",
+    "lane": "read_targets,write_reports",
+}
 TYPICAL = open_scenario("six-bus")
 HORIZON = horizon_on(TYPICAL.horizon, "2027-03-28", "Europe/Berlin")
 
@@ -51,7 +57,7 @@ def running(command: list[Any], is_ready: list[Any], **options: Any) -> Iterator
 
 @contextlib.contextmanager
 def running_vtn(program: str, postgres: Path, home: Path) -> Iterator[None]:
-    """Run the server with a new database that knows the two clients."""
+    """Run the server with a new database that knows the clients."""
     shutil.chown(home, "nobody")  # PostgreSQL does not run as root.
     as_postgres: dict[str, Any] = {"user": "nobody", "cwd": home}
     data = ["-D", home / "data"]
@@ -83,8 +89,11 @@ def running_vtn(program: str, postgres: Path, home: Path) -> Iterator[None]:
         yield
 
 
-def publish_events() -> None:
-    """Create a program, the street's VEN, and more events than fit on one page."""
+def publish_events() -> Callable[[str], Any]:
+    """Create a program, the street's VEN, and more events than fit on one page.
+
+    It returns a function that reads a path as the utility.
+    """
     context = ssl.create_default_context()
     form = f"grant_type=client_credentials&client_id=utility&client_secret={SECRET}"
     token = json.loads(fetch(f"{URL}/auth/token", context, body=form.encode()))["access_token"]
@@ -122,6 +131,9 @@ def publish_events() -> None:
         venName="street",
         targets=["feeder-7"],
     )
+    post(
+        "/vens", objectType="BL_VEN_REQUEST", clientID="lane", venName="lane", targets=["feeder-8"]
+    )
     post_event("PRICE", 0, [0.1, 0.2], duration="PT23H", priority=9)
     for _ in range(51):
         post_event("PRICE", 18, [0.5], priority=1)
@@ -129,11 +141,40 @@ def publish_events() -> None:
     post_event("IMPORT_CAPACITY_LIMIT", 17, [30.0, 20.0], targets=["feeder-7"])
     post_event("EXPORT_CAPACITY_LIMIT", 12, [10.0], targets=["feeder-7"])
 
+    program = post("/programs", programName="requests")
+    asked = [{"payloadType": name} for name in ("LOAD_SHED_DELTA_AVAILABLE", "DEMAND")]
+    post_event("IMPORT_CAPACITY_LIMIT", 10, [8.0], reportDescriptors=asked)
+    post_event("IMPORT_CAPACITY_LIMIT", 1, [1.0], reportDescriptors=asked)
+    post_event("EXPORT_CAPACITY_LIMIT", 12, [5.0], targets=["feeder-7", "feeder-8"])
+    post_event("IMPORT_CAPACITY_SUBSCRIPTION", 0, [40.0], duration="P1Y")
+    start = {"start": HORIZON.local_time(14).isoformat()}
+    payloads = [{"type": "IMPORT_CAPACITY_LIMIT", "values": [6.0]}]
+    post(
+        "/events",
+        programID=program["id"],
+        payloadDescriptors=[{"payloadType": "IMPORT_CAPACITY_LIMIT", "units": "KW"}],
+        duration="PT2H",
+        intervals=[{"id": 0, "intervalPeriod": start, "payloads": payloads}],
+    )
+    return lambda path: json.loads(fetch(URL + path, context, headers=headers))
+
+
+def poll_requests(home: Path, client: str) -> dict[str, Any]:
+    """Poll as an operator's process that has just started and has both kinds of report."""
+    login = f'client_id = "{client}"\nclient_secret_file = "secret"\nprogram = "requests"\n'
+    (home / "inputs.toml").write_text(f'[requests]\nsource = "{URL}"\nopenadr = true\n{login}')
+    now_s = HORIZON.local_time(10).timestamp()
+    statement = SimpleNamespace(values=[3.0, 2.0, 1.0] * 2, start_s=now_s, confidence=0.95)
+    view: Any = SimpleNamespace(statement=statement, shortfall_kw=2.0, shortfall_s=now_s)
+    limits, problem, _ = OpenAdrServer(home / "inputs.toml")(now_s, view)
+    spans = [[(s - now_s) / 3600 + 10 for s in (own.start_s, own.end_s)] for own in limits or ()]
+    return {"hours": spans, "problem": problem}
+
 
 def main(program: str, postgres: str) -> None:
     assert [name for _, name in socket.if_nameindex()] == ["lo"], "this host has a network"
     with tempfile.TemporaryDirectory() as name, running_vtn(program, Path(postgres), Path(name)):
-        publish_events()
+        read = publish_events()
         home, warnings = Path(name), list[str]()
         (home / "secret").write_text(SECRET)
         client = {"client_id": "street", "client_secret_file": "secret", "program": "street"}
@@ -144,7 +185,13 @@ def main(program: str, postgres: str) -> None:
             ).tolist()
             for quantity in ("buy", "limit")
         }
-    print(json.dumps({**values, "warnings": warnings}))
+        subscribed = Source(source=URL, openadr=True, **client | {"program": "requests"})
+        values["subscribed"] = read_source(subscribed, "limit", home, TYPICAL, HORIZON).tolist()
+        polls = [poll_requests(home, name) for name in ("street", "street", "lane")]
+        reports = sorted(f"{own['clientName']} {own['reportName'][:9]}" for own in read("/reports"))
+        is_filtered = len(read("/events?active=true&skip=50")) < len(read("/events?skip=50"))
+    found = {"polls": polls, "reports": reports, "is_filtered": is_filtered}
+    print(json.dumps({**values, **found, "warnings": warnings}))
 
 
 if __name__ == "__main__":
