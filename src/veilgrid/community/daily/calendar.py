@@ -5,6 +5,7 @@ The *typical day* is a scenario's undated default profiles and tariff.
 
 from dataclasses import fields, is_dataclass, replace
 from datetime import UTC, date, datetime, timedelta
+from functools import lru_cache
 from typing import Any
 
 import numpy as np
@@ -71,7 +72,11 @@ def move_to_horizon(scenario: AnyScenario, horizon: Horizon) -> AnyScenario:
     return replace(result, horizon=horizon)
 
 
+@lru_cache(maxsize=16)
 def _wall_minutes(horizon: Horizon) -> Integers:
     """Return the wall-clock minutes from the start of the horizon to that of each interval."""
     times = [time.replace(tzinfo=None) for time in horizon.local_times()]
-    return np.array([(time - times[0]) // timedelta(minutes=1) for time in times], dtype=np.int64)
+    minutes = [(time - times[0]) // timedelta(minutes=1) for time in times]
+    cached = np.array(minutes, dtype=np.int64)
+    cached.flags.writeable = False
+    return cached
