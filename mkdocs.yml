@@ -41,7 +41,14 @@ nav:
       - Meter files: docs/meter-files.md
       - Invoices: docs/invoices.md
       - Flexibility: docs/flexibility.md
-      - Deployment reference: docs/deploy.md
+  - Deployment reference:
+      - Files and processes: docs/deploy.md
+      - Planning and control every day: docs/planning.md
+      - Prices and limits: docs/prices.md
+      - Members, changes and keys: docs/membership.md
+      - Bills in a running community: docs/community-bills.md
+      - The HTTP interface: docs/http.md
+      - Recovery: docs/recovery.md
       - Containers: docs/containers.md
   - For analysts:
       - Guide: docs/guide.md

@@ -1,4 +1,4 @@
-"""Generate, replace and inspect the keys in a deployment folder [deploy 6].
+"""Generate, replace and inspect the keys in a deployment folder [membership 3].
 
 Each process has a TLS key with a certificate, a signing key (``NODE.seed``) and a key for its
 journal (write-ahead log). *Sealed* keys are encrypted at rest under the root key of software

@@ -1,4 +1,4 @@
-"""Unattended maintenance of a process: renew its certificate and prune its old state [deploy 6]."""
+"""Renew a process's certificate and prune its old state, unattended [deploy 2; membership 3]."""
 
 import contextlib
 import logging

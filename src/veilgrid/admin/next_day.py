@@ -1,4 +1,4 @@
-"""Switch a deployment to another day's scenario, keeping its keys and processes [deploy 5]."""
+"""Switch a deployment to another day's scenario, keeping its keys and processes [planning 4]."""
 
 import hashlib
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -142,7 +142,8 @@ def serve(
                 click.echo(f"token: {token_text if token_file is None else f'in {token_file}'}")
             if is_exposed:
                 click.echo(
-                    "other machines can reach this address, without TLS; see `veilgrid help deploy`"
+                    "other machines can reach this address, without TLS; "
+                    "see `veilgrid help dashboard`"
                 )
             click.echo("Press Ctrl-C to stop.")
         sys.stdout.flush()

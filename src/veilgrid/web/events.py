@@ -1,4 +1,4 @@
-"""Live events of runs and processes, published as server-sent events [docs/deploy.md 7].
+"""Live events of runs and processes, published as server-sent events [docs/http.md].
 
 Code in the same process can publish from any thread:
 

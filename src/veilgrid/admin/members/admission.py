@@ -1,4 +1,4 @@
-"""Set up the folder of a host that joins a running community, from a copy of its log [deploy 6].
+"""Set up the folder of a host that joins a community, from a copy of its log [membership 1].
 
 The newcomer verifies that copy against the log's ID and derives every file from it. The sender
 names that ID and could have made up the whole log, so the newcomer compares the ID with a party's.

@@ -1,4 +1,4 @@
-"""Build and propose the ordinary changes of a community's charter [deploy 6]."""
+"""Build and propose the ordinary changes of a community's charter [membership 2]."""
 
 import hashlib
 import re

@@ -1,4 +1,4 @@
-"""Change the rules by editing files and installing bundles, as before there was a log [deploy 6].
+"""Change the rules by editing files and installing bundles, as without a log [membership 2].
 
 A party then approves a change by installing it. That holds only with one join approval, where the
 members trust the operator anyway, and not for the losses of privacy that a program can recognise.

@@ -1,4 +1,4 @@
-"""Single-use invitations, with which a member or a party joins a running deployment [deploy 6].
+"""Single-use invitations, with which a member or a party joins a running deployment [membership 1].
 
 An invitation is the operator's approval, given in advance for certain buses. It is one line of
 text that holds the operator's address and public key, the ID of the community's log, and a private

@@ -1,4 +1,4 @@
-"""Invite, admit, correct, restore and remove the members of a running community [deploy 6].
+"""Invite, admit, correct, restore and remove the members of a running community [membership 1].
 
 A bus without a member is *vacant*. It belongs to the operator's own site process until a member
 takes it over. Every change is proposed to the community's log, and counts from the next plan.

@@ -1,4 +1,4 @@
-"""The operator's joining port: one request and one response over TLS [deploy 6].
+"""The operator's joining port: one request and one response over TLS [membership 1].
 
 A newcomer has no certificate and does not check the server's. The caller signs its messages, and
 neither of them holds a secret.

@@ -1,4 +1,4 @@
-"""``veilgrid key``: generate, rotate and inspect the keys of a deployment [deploy 6].
+"""``veilgrid key``: generate, rotate and inspect the keys of a deployment [membership 3].
 
 A *deployment* is the set of processes (*nodes*) that run an energy community. An organisation that
 holds its own keys has sent a certificate *request*, and receives its certificates and configuration

@@ -1,4 +1,4 @@
-"""Derive the daily inputs of a planning run from the log, identically in every process [deploy 5].
+"""Derive a planning run's daily inputs from the log, identically in every process [planning 1].
 
 The totals of a plan become public. So a plan needs a smallest group, and all plans of one day have
 the same group: the difference between two totals would be the demand of whoever is in only one.

@@ -1,4 +1,4 @@
-"""Gate closure on the community's log: each role's part in fixing the inputs of a run [deploy 5].
+"""Gate closure on the community's log: each role's part in fixing the inputs of a run [planning 1].
 
 The parties close the *inputs* once the prices and the limit are decided, and the *run* once the
 sites have declared. Each votes by its own clock at the latest, so nobody else can hold a run up.

@@ -1,4 +1,4 @@
-"""The inputs of a planning run, and the values in the log from which they follow [deploy 5].
+"""The inputs of a planning run, and the values in the log from which they follow [planning 1].
 
 1. The parties report a :class:`Reading` of each source, and close the inputs. Everybody then
    derives the :class:`OperatorInputs`: horizon, prices, limit and membership.

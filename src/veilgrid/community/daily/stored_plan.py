@@ -1,4 +1,4 @@
-"""The plan that a site process stores for each run, and that its result file shows [deploy 5]."""
+"""The plan that a site process stores for each run, and that its result file shows [planning 1]."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""The live signal, the day-ahead sums and the operating envelopes of a deployment [deploy 9].
+"""The live signal, the day-ahead sums and the operating envelopes of a deployment [planning 5].
 
 Nobody starts these computations. Each has a *slot*, which follows from the clock and the stored
 daily inputs. A site submits once per slot, to all parties. The parties then make *attempts*, each
