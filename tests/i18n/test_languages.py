@@ -34,7 +34,8 @@ def test_every_text_is_translated_with_the_same_placeholders(language):
             missing.append(source.id)
             continue
         for english, translated in zip(forms(source.id), forms(entry.string), strict=True):
-            assert set(PLACEHOLDER.findall(english)) == set(PLACEHOLDER.findall(translated))
+            expected, found = (set(PLACEHOLDER.findall(text)) for text in (english, translated))
+            assert expected - {"{problem}", "{reason}"} <= found <= expected, english
     assert len(source_texts()) > 200
     assert missing == []
 
@@ -65,7 +66,9 @@ def test_the_templates_of_a_community_have_no_unmarked_words():
 
 
 def test_no_text_names_a_setting_or_an_option():
-    texts = [text for message in source_texts() for text in forms(message.id)]
+    """A device's profile may name a setting of its integration."""
+    own = (m for m in source_texts() if not (m.context or "").startswith("profile "))
+    texts = [text for message in own for text in forms(message.id)]
     assert [t for t in texts if internals(re.sub(r"%\(\w+\)s|\{\w+(:[^}]*)?\}", "", t))] == []
 
 

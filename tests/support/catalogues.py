@@ -10,7 +10,9 @@ from pathlib import Path
 from babel.messages import Catalog, extract, pofile
 
 import veilgrid
+from veilgrid.home.connectors.home_assistant.detection import load_profiles
 from veilgrid.i18n.formats import LANGUAGES
+from veilgrid.web.forms import meter_questions
 
 SOURCE = Path(veilgrid.__file__).parent
 _METHODS = (
@@ -30,6 +32,9 @@ def source_texts() -> Catalog:
             found = extract.extract_from_file(method, path, keywords, options={"silent": "false"})
             for _, text, _, code in found:
                 texts.add(text, context=code, locations=[(str(path.relative_to(SOURCE)), None)])
+    for notice in (*meter_questions.NOTICES, *(p.advice for p in load_profiles().values())):
+        if notice.text:  # These texts stand in tables, where Babel does not find them.
+            texts.add(notice.text, context=notice.code)
     return texts
 
 

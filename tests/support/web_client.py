@@ -147,6 +147,13 @@ def internals(html: str) -> list[str]:
     )
 
 
+def visible_english(html: str) -> list[str]:
+    """Return the common English words of a German page, outside its folded technical details."""
+    folded = r"<details[^>]*(?<! open)><summary>(Technische Details|Die genaue).*?</details>"
+    prose = re.sub(rf"(?s){folded}|<(code|style|script)\b.*?</\2>|<[^>]*>", " ", html)
+    return re.findall(r"(?i)\b(?:the|is|are|has|not|of|and|with|probably)\b", prose)
+
+
 async def until(feed: EventFeed, condition: Callable[[], object]) -> None:
     """Wait until ``condition`` holds, checking it again after each event of the feed."""
     async with asyncio.timeout(600), aclosing(feed.stream(0)) as stream:

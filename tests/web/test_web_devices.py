@@ -12,7 +12,7 @@ from tests.support.connector_mocks import EvccMock
 from tests.support.home_assistant_mock import TOKEN as ACCESS_TOKEN
 from tests.support.home_assistant_mock import HomeAssistantMock
 from tests.support.mock_server import Clock
-from tests.support.web_client import TOKEN, Browser, internals, text
+from tests.support.web_client import TOKEN, Browser, internals, text, visible_english
 from veilgrid.errors import SetupError
 from veilgrid.home.connectors import connection
 from veilgrid.home.connectors.connection import load_connection
@@ -77,6 +77,20 @@ def test_a_household_connects_changes_and_disconnects_home_assistant(folder, mem
     mock.close()
     for secret in (ACCESS_TOKEN, TOKEN):
         assert not any(secret in page.text for page in pages)
+
+
+def test_a_german_page_folds_the_english_cause_of_an_error(member):
+    member.get("/join?lang=de")
+    with contextlib.closing(HomeAssistantMock(Clock(time.time()))) as mock:
+        url = f"{mock.url}/lovelace"
+        page = member.submit("/join", action="connect", url=url, access_token=ACCESS_TOKEN)
+    assert f"Home Assistant unter {url} antwortet nicht wie erwartet." in text(page, 422)
+    assert f"Technische Details Home Assistant at {url} offers no" in text(page, 422)
+    with contextlib.closing(EvccMock(Clock(time.time()))) as mock:
+        mock.request = lambda *_: (500, "broken")
+        page = member.submit("/join", action="connect", system="evcc", url=mock.url)
+    assert f"evcc unter {mock.url} antwortet nicht wie erwartet." in text(page, 422)
+    assert not visible_english(page.text)
 
 
 def test_each_command_takes_as_many_writes_as_it_needs(folder, member):

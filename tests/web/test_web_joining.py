@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.support.changing_community import ChangingCommunity, create_hosts
-from tests.support.web_client import TOKEN, Browser, application, internals, text
+from tests.support.web_client import TOKEN, Browser, application, internals, text, visible_english
 from veilgrid.admin.founding import founding_record
 from veilgrid.admin.members import join
 from veilgrid.admin.members.admission import Admission, install_admission, make_admission
@@ -74,7 +74,7 @@ def test_a_household_is_invited_joins_and_is_approved_on_the_pages(community):
         pages.append(member.submit("/join", **fields))
         return text(pages[-1], status)
 
-    assert "Paste the whole token" in step(422, action="preview", invitation=invitation[:-20])
+    assert "Paste the whole line" in step(422, action="preview", invitation=invitation[:-20])
     wrapped = f"{invitation[:70]}\r\n{invitation[70:]}"
     assert "Join" in step(action="preview", invitation=wrapped)
     parties = step(action="preview", invitation=f"veilgrid join h --invitation {wrapped} --up\nBye")
@@ -167,6 +167,11 @@ def test_an_invitation_without_an_id_leads_only_to_the_previewed_log(
 
 def test_a_member_sees_a_coming_change_of_the_rules(community):
     change = community.call("charter", "set", "dso", "network_fee=5 ct/kWh")
+    pending = dashboard(community.home / "coop").get("/administration?lang=de")
+    assert "Neue Regeln Netzentgelt für Gemeinschaftsstrom 5 ct/kWh (bisher: 3 ct/kWh)" in text(
+        pending
+    )
+    assert not visible_english(pending.text)
     community.approve(change, "coop", "third")
     community.world.run(60)
     member = dashboard(community.home / "anna", lambda: community.state().time_s)
@@ -176,7 +181,7 @@ def test_a_member_sees_a_coming_change_of_the_rules(community):
     assert not internals(page.text)
     assert '"3 ct/kWh" -> "5 ct/kWh"' in text(member.get("/diagnostics"))
     operator = dashboard(community.dso, lambda: community.state().time_s)
-    assert "5 ct/kWh statt 3 ct/kWh" in text(operator.get("/administration?lang=de"))
+    assert "5 ct/kWh (bisher: 3 ct/kWh)" in text(operator.get("/administration?lang=de"))
 
 
 def test_the_operator_corrects_a_member_from_its_list(community):
@@ -192,6 +197,8 @@ def test_the_operator_corrects_a_member_from_its_list(community):
     party = dashboard(community.home / "coop")
     for change in re.findall(r'name="id" value="(\w+)"', party.get("/administration").text):
         assert "1 change waits for approval" in text(operator.get("/operator"))
+        assert "Metering point AT7, instead of Not stated" in text(party.get("/administration"))
+        assert "Check that the meter is its own." in text(party.get("/administration"))
         text(party.submit("/administration", action="approve", id=change))
     community.world.run(60)
     assert "Anna B home-1, 17.5 kW AT7" in text(operator.get("/operator"))
@@ -276,7 +283,7 @@ def test_meter_files_are_checked_and_never_replaced(community):
     assert "stored already" in upload("june.csv", rows.format(2), 200)
     assert "Give a correction another name" in upload("june.csv", rows.format(3), 422)
     assert ".upload" not in upload("july.csv", "no readings\n", 422)
-    assert "but member_power_max_kw is" in upload("wh.csv", rows.format(20_000), 422)
+    assert "but the community's rules allow" in upload("wh.csv", rows.format(20_000), 422)
     stranger = upload("other.csv", rows.replace("home-1", "nobody").format(2), 200)
     assert "No bus is named" in stranger
     assert "3.0 kWh drawn" in stranger

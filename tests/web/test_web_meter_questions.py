@@ -3,7 +3,7 @@
 import re
 
 from tests.scenario.test_meter_files import ANNA, BEN, CAFE, table
-from tests.support.web_client import TOKEN
+from tests.support.web_client import TOKEN, visible_english
 from tests.web.test_web_joining import community, dashboard, original, text  # noqa: F401
 from veilgrid.secret import Secret
 from veilgrid.web.middleware import Token
@@ -35,3 +35,19 @@ def test_unclear_files_are_stored_once_one_answer_explains_their_layout(communit
     batch = re.search('name="batch" value="(.*?)"', page.text)[1]
     assert "are not stored" in text(post(batch=batch, action="discard"))
     assert len(list(folder.iterdir())) == 3
+
+
+def test_questions_and_totals_are_german_and_the_readers_findings_are_folded(community):  # noqa: F811
+    operator = dashboard(community.dso)
+    key = {"token": Token(Secret(TOKEN)).derive_key("form")}
+    files = [("files", ("home-1_kwh.csv", table(Xa=ANNA, Xb=CAFE))), ("files", ("a.csv", "x\n"))]
+    page = operator.post("/meter-files?lang=de", data=key, files=files)
+    assert "Gehören die Spalten zu verschiedenen Mitgliedern?" in text(page, 422)
+    assert "a.csv wurde nicht gespeichert. veilgrid kann diese Eingabe nicht" in text(page, 422)
+    assert not visible_english(page.text)
+    batch = re.search('name="batch" value="(.*?)"', page.text)[1]
+    fields = {"batch": batch, "file": "home-1_kwh.csv", "table": "no"}
+    fields |= {"column-0": "export", "column-1": "import"}
+    page = operator.post("/meter-files", files={k: (None, v) for k, v in (key | fields).items()})
+    assert f"{CAFE.sum():.1f} kWh Netzbezug".replace(".", ",") in text(page)
+    assert not visible_english(page.text)

@@ -15,6 +15,7 @@ from typing import Final
 from urllib.parse import parse_qsl, quote_plus, urlsplit
 
 from veilgrid.errors import Finding, InputError, SetupError, TransportError
+from veilgrid.i18n.notices import Notice
 
 LENGTH_MAX: Final = 1 << 24
 _ERROR_BODY_MAX: Final = 1 << 14
@@ -24,7 +25,9 @@ _MESSAGE_KEYS: Final = ("detail", "message", "error_description", "error", "titl
 class ErrorResponse(TransportError):
     """A server answers with an error, and may ask for ``retry_after_s`` seconds of rest."""
 
-    def __init__(self, message: str, retry_after_s: float, status: int | None = None) -> None:
+    def __init__(
+        self, message: Notice | str, retry_after_s: float, status: int | None = None
+    ) -> None:
         super().__init__(message)
         self.status = status
         self.retry_after_s = retry_after_s

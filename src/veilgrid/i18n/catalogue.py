@@ -5,6 +5,7 @@ The source texts are English. A ``.po`` file is compiled in memory when it is fi
 
 import gettext
 import io
+import string
 from functools import cache, partial
 from importlib import resources
 
@@ -44,6 +45,16 @@ def translate(language: str, notice: Notice | str) -> str:
         return notice.text
 
 
+def is_abridged(language: str, notice: Notice | str) -> bool:
+    """Return whether the translation of a notice, or of one within it, leaves out an argument."""
+    if isinstance(notice, str) or notice.code not in _templates_by_code(language):
+        return False
+    template = _templates_by_code(language)[notice.code]
+    used = {name for _, name, _, _ in string.Formatter().parse(template)}
+    inner = (value for value in notice.arguments.values() if isinstance(value, Notice))
+    return not used >= notice.arguments.keys() or any(is_abridged(language, n) for n in inner)
+
+
 def install_language(environment: Environment, language: str) -> None:
     """Give templates ``_()``, ``ngettext()``, ``language`` and the filters of a language."""
     compiled = io.BytesIO()
@@ -58,3 +69,4 @@ def install_language(environment: Environment, language: str) -> None:
     environment.filters["date"] = partial(format_date, language)
     environment.filters["names"] = partial(format_list, language)
     environment.filters["notice"] = partial(translate, language)
+    environment.tests["abridged"] = partial(is_abridged, language)

@@ -11,7 +11,7 @@ from typing import Final, Literal, NamedTuple
 
 from babel import dates, lists, numbers
 
-DateStyle = Literal["day", "short_day", "date", "day_of_month", "month", "month_name"]
+DateStyle = Literal["day", "short_day", "date", "day_month", "day_of_month", "month", "month_name"]
 
 
 class _Conventions(NamedTuple):
@@ -29,6 +29,7 @@ _CONVENTIONS: Final = {
             "day": "EEEE, d MMMM",
             "short_day": "EEE d MMM",
             "date": "d MMMM y",
+            "day_month": "d MMMM",
             "day_of_month": "d",
             "month": "LLLL y",
             "month_name": "LLLL",
@@ -41,6 +42,7 @@ _CONVENTIONS: Final = {
             "day": "EEEE, d. MMMM",
             "short_day": "ccc d.M.",
             "date": "d. MMMM y",
+            "day_month": "d. MMMM",
             "day_of_month": "d.",
             "month": "LLLL y",
             "month_name": "LLLL",

@@ -10,6 +10,9 @@ when the meaning or the arguments change.
 
 A placeholder takes a text, another notice, a tuple of names, a number with a specification such as
 ``{kw:.1f}``, or an ISO date with a `DateStyle` such as ``{start:day}``.
+
+An argument ``problem`` or ``reason`` may be English prose, such as a server's error. A translation
+then leaves it out, and a page shows the English message below it as a technical detail.
 """
 
 import string

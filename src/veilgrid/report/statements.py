@@ -30,6 +30,7 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.i18n.catalogue import install_language
 from veilgrid.i18n.formats import format_amount, format_period
 from veilgrid.invoicing.documents import has_mean_prices
+from veilgrid.report.bill_warnings import summarise_warnings
 from veilgrid.tables.reader import csv_text
 
 
@@ -136,6 +137,7 @@ def accounts_html(bill: Bill, language: str = "en") -> str:
     return template.render(
         bill=bill,
         warnings=bill.remarks,
+        summaries=summarise_warnings(bill.remarks),
         terms=bill.terms,
         period=period_text(bill.terms.horizon, language=language),
         sums=sums,

@@ -65,6 +65,7 @@ from veilgrid.web.middleware import (
 )
 from veilgrid.web.model import Health, Scenarios, Version
 from veilgrid.web.operator import operator_view
+from veilgrid.web.operator_notes import operator_notes
 from veilgrid.web.processes import POLL_INTERVAL_S, ProcessMonitor
 from veilgrid.web.rendering import (
     AppState,
@@ -402,8 +403,11 @@ def _member(request: Request) -> Response:
 
 
 def _operator(request: Request) -> Response:
-    view = operator_view(*host_state(request, "operator"), request.query_params.get("day", ""))
-    return _respond(request, view, "operator.html.j2")
+    host, processes = host_state(request, "operator")
+    view = operator_view(host, processes, request.query_params.get("day", ""))
+    if _is_api(request):
+        return _json(view)
+    return render_page(request, "operator.html.j2", view, notes=operator_notes(host, processes))
 
 
 def _bill_file(request: Request) -> Response:

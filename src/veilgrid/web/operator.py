@@ -13,7 +13,7 @@ import msgspec
 
 from veilgrid.billing.archive import ClosedBill
 from veilgrid.billing.totals import MICRO
-from veilgrid.community.billing.bill_status import RunState, RunStatus, status_path
+from veilgrid.community.billing.bill_status import RunState, RunStatus
 from veilgrid.community.billing.periods import recent_periods
 from veilgrid.community.daily.messages import OperatorInputs
 from veilgrid.community.daily.store import load_record
@@ -30,6 +30,7 @@ from veilgrid.web.host import AcCheck, HostFiles, StoredResult, adjacent_days, p
 from veilgrid.web.member.view import read_own_scenario, unmetered_buses
 from veilgrid.web.model import Process
 from veilgrid.web.open_bills import open_bills
+from veilgrid.web.operator_notes import run_statuses
 from veilgrid.web.roster import RosterEntry, names_of, natural_order, roster
 
 
@@ -221,7 +222,7 @@ def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") 
     live_warnings = health.warnings if health else []
     node_by_site = {bus: p.node for p in operator.deployment.process for bus in p.buses}
     previous_day, next_day = adjacent_days([*files, today], day)
-    statuses = _run_statuses(host, operator)
+    statuses = run_statuses(host, operator)
     log, offline = host.log_state(operator), health.offline_peers if health else []
     missing = _missing_processes(processes)
     members = roster(
@@ -351,13 +352,6 @@ def _current_warnings(
     latest = [host.decode(files[day][-1], StoredResult) for day in sorted(files)[-2:]]
     of_plans = {warning for result in latest if result for warning in result.warnings}
     return [w for w in (*health.warnings, *health.service_problems) if w not in of_plans]
-
-
-def _run_statuses(host: HostFiles, operator: Settings) -> list[RunStatus]:
-    """Return the billing service's status of each period that has ended, newest first."""
-    path = status_path(operator)
-    by_period = host.decode(path, dict[str, RunStatus]) if path.exists() else None
-    return [status for _, status in sorted((by_period or {}).items(), reverse=True)]
 
 
 def _covers(status: RunStatus, closed: ClosedBill) -> bool:

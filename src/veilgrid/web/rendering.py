@@ -188,6 +188,7 @@ def render_page(
         "roles": local_roles(request),
         "template": template,
         "path": path,
+        "own_page": path[1:],
         "root": "../" * (path.count("/") - 1) or "./",
         "is_translated": is_translated,
         "other_language_query": urlencode(

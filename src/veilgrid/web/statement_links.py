@@ -43,7 +43,7 @@ _log = logging.getLogger("veilgrid.web")
 
 def create_statement_app(operator: Settings, hosts: Collection[str]) -> Starlette:
     """Build the application for an operator's settings and the accepted Host headers."""
-    script = resources.files("veilgrid.web").joinpath("static/link.js").read_text(encoding="utf-8")
+    script = _static("link.js")
 
     def respond(language: str, token: str, number: str, name: str) -> Response:
         if (link := find_link(operator, token)) is None:
@@ -98,8 +98,13 @@ def _with_invoices(operator: Settings, entries: Iterable[LinkedStatement]) -> li
 
 
 def _page(language: str, status: int = 200, **context: Any) -> Response:
-    defaults = {"link": None, "problem": "", "style": read_asset("page.css")}
+    defaults = {"link": None, "problem": "", "style": read_asset("page.css") + _static("web.css")}
     return HTMLResponse(_template(language).render(defaults | context), status)
+
+
+@cache
+def _static(name: str) -> str:
+    return resources.files("veilgrid.web").joinpath(f"static/{name}").read_text(encoding="utf-8")
 
 
 @cache

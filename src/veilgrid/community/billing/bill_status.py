@@ -7,6 +7,7 @@ import msgspec
 
 from veilgrid.community.settings import Settings
 from veilgrid.community.state import BILLING_STATUS
+from veilgrid.i18n.notices import Notice
 
 RunState = Literal["waiting", "running", "failed", "closed"]
 
@@ -22,6 +23,8 @@ class RunStatus(msgspec.Struct, frozen=True, kw_only=True):
         ISO dates, both included.
     detail
         A sentence that says what the run waits for or why it has failed; otherwise empty.
+    notices
+        The parts of ``detail``, if it is not the message of an error. A page translates them.
     since_s : seconds since 1970
         When the period entered this state.
     substation_difference_kwh
@@ -35,6 +38,7 @@ class RunStatus(msgspec.Struct, frozen=True, kw_only=True):
     last_day: str
     state: RunState
     detail: str = ""
+    notices: tuple[Notice | str, ...] = ()
     since_s: float = 0.0
     substation_difference_kwh: float | None = None
     substation_problem: str = ""

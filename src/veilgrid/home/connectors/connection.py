@@ -12,7 +12,7 @@ from veilgrid.community.settings import Settings
 from veilgrid.community.state import CONNECTION, CONNECTOR_REPORT
 from veilgrid.errors import Finding, InputError
 from veilgrid.feeds.http_client import tls_context
-from veilgrid.i18n.notices import Notice
+from veilgrid.i18n.notices import Notice, make_notice
 
 System = Literal["home-assistant", "evcc"]
 SYSTEM_NAMES: Final[dict[System, str]] = {"home-assistant": "Home Assistant", "evcc": "evcc"}
@@ -140,7 +140,13 @@ class Connection(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def name(self) -> str:
         """The system and its address, for messages."""
-        return f"{SYSTEM_NAMES[self.system]} at {self.url}"
+        return str(self.label)
+
+    @property
+    def label(self) -> Notice:
+        """The same for pages and for other notices."""
+        system = SYSTEM_NAMES[self.system]
+        return make_notice("system_at", "{system} at {url}", system=system, url=self.url)
 
     @property
     def access_token(self) -> str:

@@ -32,6 +32,7 @@ from veilgrid.community.log.view import LogState
 from veilgrid.errors import VeilgridError
 from veilgrid.i18n.formats import format_date
 from veilgrid.i18n.notices import make_notice
+from veilgrid.web.forms.changes import word_change
 from veilgrid.web.forms.fields import findings_of, number_of, text_of
 from veilgrid.web.forms.login import check_form_key, media_type, require_login
 from veilgrid.web.forms.meter_uploads import MeterUploads
@@ -69,6 +70,10 @@ def administration_page(request: Request, status: int = 200, **context: Any) -> 
         "proposed": {change_id(key): proposal.change for key, proposal in log.proposals.items()},
         "rule_changes": _rule_changes(log, files),
         "fingerprint": fingerprint,
+        "worded": {
+            change_id(key): word_change(log, proposal.change, files.language)
+            for key, proposal in log.proposals.items()
+        },
         "members": {node: m.details() for node, m in log.members.items() if not m.end_day},
         "chosen_member": request.query_params.get("member", ""),
         "own_nodes": [process.me.node for process in files.processes],
@@ -80,8 +85,11 @@ def administration_page(request: Request, status: int = 200, **context: Any) -> 
         "flexibility": operator and flexibility_status(operator[0].state, log, files.now_s),
         "time_text": partial(_time_text, files),
         "valid_days": VALID_DAYS,
+        "own_page": "administration",  # An upload is posted to another path.
         "invitation": "",
         "messages": [],
+        "remarks": [],
+        "details": [],
         "asked": None,
     }
     return render_page(request, "administration.html.j2", None, status, **(defaults | context))
@@ -173,5 +181,7 @@ def _store_all(
         422 if outcome.problems or outcome.asked else 200,
         problems=outcome.problems,
         messages=outcome.messages,
+        remarks=outcome.remarks,
+        details=outcome.details,
         asked=outcome.asked,
     )

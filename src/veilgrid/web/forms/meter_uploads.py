@@ -8,10 +8,10 @@ import os
 import re
 import secrets
 import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
-from typing import Any, Final
+from typing import Final
 
 import numpy as np
 
@@ -21,18 +21,15 @@ from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, make_folder, write_file
 from veilgrid.i18n.notices import Notice, as_finding, make_notice
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.meters.files import append_settings, is_meter_file
-from veilgrid.scenario.meters.model import MeterOptions
+from veilgrid.scenario.meters.model import MeterData, MeterOptions
 from veilgrid.scenario.meters.questions import Question, UnclearInput, format_sections
 from veilgrid.scenario.meters.reader import read_meters
 from veilgrid.scenario.meters.settings import (
-    COLUMN_ROLES,
-    KEY_QUESTIONS,
     SETTINGS_FILE,
-    choices_of,
-    is_valid,
 )
 from veilgrid.tables.reader import Diagnostics, format_names
 from veilgrid.web.forms.fields import findings_of, form_error
+from veilgrid.web.forms.meter_questions import Field, answers_of, fields_of
 
 _NAME_LENGTH_MAX: Final = 200
 _PREFIX: Final = ".upload-"
@@ -43,16 +40,6 @@ _DISCARDED: Final = make_notice(
     "upload_discarded", "The files that waited for answers are not stored."
 )
 _UNANSWERED: Final = make_notice("upload_unanswered", "Answer every question.")
-
-
-@dataclass(frozen=True, slots=True)
-class Field:
-    """A field of the form: a choice among values with their meanings, or else a text."""
-
-    name: str
-    label: str
-    hint: str
-    choices: Mapping[str, str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,10 +54,15 @@ class Asked:
 
 @dataclass
 class Outcome:
-    """What the page shows after an upload or an answer."""
+    """What the page shows after an upload or an answer.
+
+    ``remarks`` are doubts about stored files, and ``details`` say in English how they were read.
+    """
 
     messages: list[Notice | str] = field(default_factory=list)
     problems: list[Finding] = field(default_factory=list)
+    remarks: list[Finding] = field(default_factory=list)
+    details: list[str] = field(default_factory=list)
     asked: Asked | None = None
 
 
@@ -115,7 +107,7 @@ class MeterUploads:
             elif fields.get("action") == "discard":
                 shutil.rmtree(batch)
                 outcome = Outcome([_DISCARDED])
-            elif fields.get("file") != asked.file or not (answers := _answers(question, fields)):
+            elif fields.get("file") != asked.file or not (answers := answers_of(question, fields)):
                 outcome.problems.append(as_finding(_UNANSWERED))
             else:
                 append_settings(batch / SETTINGS_FILE, format_sections([question.section(answers)]))
@@ -129,12 +121,12 @@ class MeterUploads:
         first, outcome.asked = None, None
         for path in sorted(path for path in batch.iterdir() if path.name != SETTINGS_FILE):
             try:
-                outcome.messages += self._store(path)
+                self._store(path, outcome)
             except UnclearInput as error:
                 if first is None:
                     first = error.questions[0]
                     name = batch.name.removeprefix(_PREFIX)
-                    outcome.asked = Asked(name, path.name, first.finding, _fields(first))
+                    outcome.asked = Asked(name, path.name, first.finding, fields_of(first))
                 continue
             except VeilgridError as error:
                 outcome.problems += [_not_stored(path.name), *findings_of(error)[:5]]
@@ -143,14 +135,16 @@ class MeterUploads:
             shutil.rmtree(batch)
         return first
 
-    def _store(self, staged: Path) -> list[Notice | str]:
+    def _store(self, staged: Path, outcome: Outcome) -> None:
         """Read a file as billing would, and link it into place, which never replaces a file."""
         name, answers = staged.name, staged.with_name(SETTINGS_FILE)
         if (self.folder / name).exists():
             if (self.folder / name).is_file() and (
                 self.folder / name
             ).read_bytes() == staged.read_bytes():
-                return [make_notice("upload_known", "{name} is stored already.", name=name)]
+                known = make_notice("upload_known", "{name} is stored already.", name=name)
+                outcome.messages.append(known)
+                return
             raise form_error(
                 make_notice(
                     "upload_name_taken",
@@ -159,21 +153,19 @@ class MeterUploads:
             )
         paths = [path for path in (self.folder / SETTINGS_FILE, answers) if path.is_file()]
         settings = [InputFile(SETTINGS_FILE, path.read_bytes()) for path in paths]
-        meter_count, details = _check_meters(staged, settings, self.deployment)
+        data, remarks = _check_meters(staged, settings, self.deployment)
+        messages = list(_describe(name, data))
         if answers.is_file() and self._needs_answers(staged, settings[:-1]):
             append_settings(self.folder / SETTINGS_FILE, answers.read_text(encoding="utf-8"))
             answers.unlink()
-            details.append(f"The answers are saved in {METER_FILES_FOLDER}/{SETTINGS_FILE}.")
+            saved = f"{METER_FILES_FOLDER}/{SETTINGS_FILE}"
+            messages.append(
+                make_notice("upload_answers", "The answers are saved in {file}.", file=saved)
+            )
         os.link(staged, self.folder / name)
-        if meter_count == 1:
-            return [
-                make_notice("upload_one", "{name} is stored, with 1 meter.", name=name),
-                *details,
-            ]
-        stored = make_notice(
-            "upload_many", "{name} is stored, with {count} meters.", name=name, count=meter_count
-        )
-        return [stored, *details]
+        outcome.messages += messages
+        outcome.remarks += remarks
+        outcome.details += data.describe()
 
     def _needs_answers(self, staged: Path, settings: Sequence[InputFile]) -> bool:
         try:
@@ -188,7 +180,14 @@ def _not_stored(name: str) -> Finding:
 
 
 def _not_writable(error: OSError) -> Finding:
-    return Finding(METER_FILES_FOLDER, f"cannot be written ({error.strerror})")
+    return as_finding(
+        make_notice(
+            "upload_not_writable",
+            "{folder} cannot be written ({reason}). Check the disk and the permissions.",
+            folder=METER_FILES_FOLDER,
+            reason=str(error.strerror),
+        )
+    )
 
 
 def _check_name(name: str, batch: Path) -> Finding | None:
@@ -207,43 +206,10 @@ def _check_name(name: str, batch: Path) -> Finding | None:
     return as_finding(problem)
 
 
-def _fields(question: Question) -> list[Field]:
-    """Return the fields of a question. None is preselected, so that no guess passes unread."""
-    fields = []
-    for key, proposed in question.proposal.items():
-        if key == "columns":
-            for index, (header, role) in enumerate(proposed.items()):
-                fields.append(
-                    Field(f"column-{index}", header, question.hint(header, role), COLUMN_ROLES)
-                )
-        elif isinstance(proposed, bool):
-            hint = f"probably {'yes' if proposed else 'no'}"
-            fields.append(Field(key, KEY_QUESTIONS[key], hint, {"yes": "yes", "no": "no"}))
-        else:
-            choices = {choice: choice for choice in choices_of(key)}
-            fields.append(Field(key, KEY_QUESTIONS[key], f"probably {proposed}", choices))
-    return fields
-
-
-def _answers(question: Question, fields: Mapping[str, str]) -> dict[str, Any]:
-    """Return the keys of the setting; empty if a field is absent or invalid."""
-    answers: dict[str, Any] = {}
-    for key, proposed in question.proposal.items():
-        if key == "columns":
-            answers[key] = {
-                header: fields.get(f"column-{index}") for index, header in enumerate(proposed)
-            }
-        elif isinstance(proposed, bool):
-            answers[key] = {"yes": True, "no": False}.get(fields.get(key, ""))
-        else:
-            answers[key] = fields.get(key) or None
-    return answers if all(is_valid(key, value) for key, value in answers.items()) else {}
-
-
 def _check_meters(
     path: Path, settings: Sequence[InputFile], deployment: DeploymentFile
-) -> tuple[int, list[str]]:
-    """Return the number of a file's meters, and lines with what was read and what is doubtful.
+) -> tuple[MeterData, list[Finding]]:
+    """Return a file's readings, and what is doubtful about them.
 
     Raises
     ------
@@ -260,12 +226,57 @@ def _check_meters(
     for name, meter in known.items():
         power_kw = np.nan_to_num([meter.import_kwh, meter.export_kwh]).max() / data.horizon.hours
         if power_kw > (limit_kw := deployment.member_power_max_kw):
-            problem = f"has {power_kw:g} kW, but member_power_max_kw is {limit_kw:g}"
-            raise InputError([Finding(f"the meter {name}", problem, "check the unit of the file")])
-    lines = [*data.describe(), *map(str, diagnostics.warnings)]
+            raise form_error(
+                make_notice(
+                    "upload_too_high",
+                    "The meter {name} has {kw:g} kW, but the community's rules allow {limit_kw:g} "
+                    "kW. Check the unit of the file.",
+                    name=name,
+                    kw=float(power_kw),
+                    limit_kw=limit_kw,
+                )
+            )
+    remarks = list(diagnostics.warnings)
     if others := [name for name in data.meters if name not in known]:
-        lines.append(
-            f"No bus is named {format_names(others)}. Such a meter is billed only if members.csv "
-            "assigns it to a member."
+        notice = make_notice(
+            "upload_unknown_meters",
+            "No bus is named {names}. Such a meter is billed only if it is a member's metering "
+            "point, or if members.csv assigns it to a member.",
+            names=format_names(others),
         )
-    return len(data.meters), lines
+        remarks.append(as_finding(notice))
+    return data, remarks
+
+
+def _describe(name: str, data: MeterData) -> Iterator[Notice]:
+    """Yield the news that a file is stored, and the totals by which a person can check it."""
+    if (count := len(data.meters)) == 1:
+        yield make_notice("upload_one", "{name} is stored, with 1 meter.", name=name)
+    else:
+        yield make_notice(
+            "upload_many", "{name} is stored, with {count} meters.", name=name, count=count
+        )
+    for entry in data.summary():
+        meter = entry["meter"]
+        if entry["start"] is None:
+            yield make_notice("upload_empty_meter", "{meter} has no readings.", meter=meter)
+            continue
+        yield make_notice(
+            "upload_totals",
+            "{meter}, from {start:date}, {start_time} to {end:date}, {end_time}: "
+            "{drawn:,.1f} kWh drawn, {fed_in:,.1f} kWh fed in.",
+            meter=meter,
+            start=entry["start"],
+            start_time=entry["start"][11:16],
+            end=entry["end"],
+            end_time=entry["end"][11:16],
+            drawn=entry["import_kwh"],
+            fed_in=entry["export_kwh"],
+        )
+        if flaws := sum(entry[f"{kind}_intervals"] for kind in ("estimated", "suspect", "missing")):
+            yield make_notice(
+                "upload_flaws",
+                "Intervals of {meter} that are estimated, suspect or missing: {count}.",
+                meter=meter,
+                count=flaws,
+            )

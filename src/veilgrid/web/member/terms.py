@@ -18,6 +18,8 @@ _WORDED_KEYS = (
     *("community_price", "network_fee", "membership_fee", "vat_percent", "shared_only"),
     *("billing_period", "contact", "join_approvals", "notice_days"),
 )
+_Side = tuple[LogState, str]
+"""A log, and the day whose charter is compared."""
 _NONE = make_notice("term_none", "None")
 _PERIODS = {
     "month": make_notice("term_monthly", "Every month"),
@@ -62,14 +64,25 @@ def describe_terms(terms: Terms, language: str) -> list[Term]:
 
 def describe_rule_change(log: LogState, start: str, language: str) -> RuleChange:
     """Compare the charter that starts on a day with the one of the day before."""
-    days = add_days(start, -1), start
-    old, new = (community_terms(log, day) for day in days)
+    return _compare(((log, add_days(start, -1)), (log, start)), language)
+
+
+def describe_proposal(log: LogState, enacted: LogState, language: str) -> RuleChange:
+    """Compare a proposed charter, the last of ``enacted``, with the last approved one."""
+    start = enacted.charters[-1].start_day
+    return _compare(((log, max(start, log.charters[-1].start_day)), (enacted, start)), language)
+
+
+def _compare(sides: tuple[_Side, _Side], language: str) -> RuleChange:
+    old, new = (community_terms(state, day) for state, day in sides)
     earlier = {term.label: term.value for term in describe_terms(old, language)}
     old_warnings, new_warnings = (
-        visibility(log.deployment_on(day), terms, language).warnings
-        for day, terms in zip(days, (old, new), strict=True)
+        visibility(state.deployment_on(day), terms, language).warnings
+        for (state, day), terms in zip(sides, (old, new), strict=True)
     )
-    organisations = log.charter_on(days[0]).organisations
+    charters = [state.charter_on(day) for state, day in sides]
+    organisations = charters[0].organisations
+    log, start = sides[1]
     approvers = next(item.approvers for item in reversed(log.charters) if item.start_day <= start)
     return RuleChange(
         start=start,
@@ -79,8 +92,8 @@ def describe_rule_change(log: LogState, start: str, language: str) -> RuleChange
             if term.value != earlier.get(term.label)
         ],
         warnings=[warning for warning in new_warnings if warning not in old_warnings]
-        + [translate(language, risk) for risk in _risks(*map(log.charter_on, days))],
-        has_other_changes=_differs_otherwise(*map(log.charter_on, days)),
+        + [translate(language, risk) for risk in _risks(*charters)],
+        has_other_changes=_differs_otherwise(*charters),
         approved_by=list(dict.fromkeys(organisations.get(node) or node for node in approvers)),
     )
 

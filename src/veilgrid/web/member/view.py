@@ -29,6 +29,7 @@ from veilgrid.home.member_data import open_member_data
 from veilgrid.home.meters import MeterHistory
 from veilgrid.home.setpoint_file import Setpoints, SiteReport, setpoints_path
 from veilgrid.home.telemetry import DeviceState, read_reports
+from veilgrid.i18n.catalogue import is_abridged
 from veilgrid.i18n.formats import format_days
 from veilgrid.report.statements import period_text
 from veilgrid.scenario.folders import open_scenario
@@ -318,6 +319,7 @@ def member_view(
     notices += connector.problems if connector else []
     health = status if status and status.answers else None
     problems = health.service_problems if health else []
+    shown = [notice for notice in notices if not is_abridged(host.language, notice)]
     is_fresh = live is not None and host.now_s - report.time_s <= READING_AGE_MAX_S
     current = report if is_fresh else connected or SiteReport()
     report = report if current.grid_kw is None else current
@@ -370,7 +372,7 @@ def member_view(
         notices=[host.translate(notice) for notice in notices],
         # "answers" says whether the process responds, and "seen" is the time of its last response.
         is_responding=status.answers if status and (status.seen or status.problem) else None,
-        service_problems=[text for text in problems if not any(str(n) in text for n in notices)],
+        service_problems=[text for text in problems if not any(str(n) in text for n in shown)],
         troubled_services=health.warning_services if health else [],
         has_failure=bool(health and health.failed_services),
         bills_by_key=bool(process.deployment.community_price or entries),

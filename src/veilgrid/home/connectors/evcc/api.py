@@ -46,7 +46,7 @@ class EvccClient:
         try:
             answer = json.loads(fetch(url, self._context, method=method, timeout_s=_TIMEOUT_S))
         except ErrorResponse as error:
-            raise ErrorResponse(str(self._failure(str(error))), 0.0, error.status) from None
+            raise ErrorResponse(self._failure(str(error)), 0.0, error.status) from None
         except TransportError as error:
             raise TransportError(self._failure(str(error))) from None
         except (ValueError, RecursionError):

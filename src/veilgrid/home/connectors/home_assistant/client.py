@@ -133,7 +133,7 @@ class Client:
                 return reply.get("result")
             code = str(reply["error"]["code"])
             reason = str(reply["error"].get("message") or code)[:200].rstrip(".")
-        name = self._connection.name
+        name = self._connection.label
         if code == "unauthorized":
             notice = make_notice(
                 "ha_not_administrator",
@@ -205,7 +205,7 @@ class Client:
                 make_notice(
                     "ha_token_rejected",
                     "{system} rejects the token. {advice}",
-                    system=self._connection.name,
+                    system=self._connection.label,
                     advice=_LOGIN_ADVICE,
                 )
             )
@@ -256,7 +256,7 @@ class Client:
                 "{system} {problem}. Check that Home Assistant runs, and that this is the address "
                 "at which your browser opens it, without the path of a page. Newer installations "
                 "use http://homeassistant.local, and older ones http://homeassistant.local:8123.",
-                system=self._connection.name,
+                system=self._connection.label,
                 problem=problem,
             )
         )

@@ -18,6 +18,7 @@ import msgspec
 from veilgrid.home.connectors.connection import Action
 from veilgrid.home.connectors.home_assistant.actions import is_available
 from veilgrid.home.connectors.home_assistant.client import Client
+from veilgrid.i18n.notices import Notice
 
 _POLL_S: Final = 1.0
 ENABLE_TIMEOUT_S = 100.0
@@ -79,6 +80,11 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     renewal_s: float = 0.0
     response_s: float = 0.0
     command_gap_s: float = 0.0
+
+    @property
+    def advice(self) -> Notice:
+        """The refusal, or else the preparation, as a notice that a page can translate."""
+        return Notice(f"profile {self.title}", self.refusal or self.preparation)
 
 
 class RegistryEntry(msgspec.Struct, frozen=True):

@@ -75,7 +75,7 @@ def obstacle_of(device: DetectedDevice) -> Notice | None:
             "ha_profile_refused",
             "{title} cannot be controlled safely through Home Assistant. {reason}",
             title=profile.title,
-            reason=profile.refusal,
+            reason=profile.advice,
         )
     if device.missing:
         return make_notice(
@@ -86,7 +86,7 @@ def obstacle_of(device: DetectedDevice) -> Notice | None:
             patterns=tuple(device.missing),
             source=profile.source,
             version=profile.version,
-            preparation=profile.preparation,
+            preparation=profile.advice,
         )
     return None
 
