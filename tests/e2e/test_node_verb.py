@@ -13,13 +13,16 @@ from typing import Any
 import pytest
 
 from tests.support.command import call, parsed
-from tests.support.forked_command import ForkedCommand
+from tests.support.forked_command import PATIENCE_S, ForkedCommand
 from tests.support.free_ports import free_ports
 from tests.support.small_day import LIGHT, small_day, small_scenario
+from veilgrid.admin.next_day import set_toml_keys
 from veilgrid.attest.software import SoftwareProvider
+from veilgrid.community.settings import read_settings
 from veilgrid.coordination.baselines import plan_central
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.lab.cometbft.engine import INSTALL_ADVICE, find_engine
+from veilgrid.node.masked_roles import build_masked_role
 
 pytestmark = pytest.mark.slow
 DAY_ENDED = re.compile("planning has finished|converged: cost")
@@ -48,6 +51,10 @@ class Nodes:
         processes = self.command("init", self.folder, *arguments)["processes"]
         return [process["node"] for process in processes]
 
+    def set_patience(self, seconds: int) -> None:
+        path = self.folder / "deployment.toml"
+        path.write_text(set_toml_keys(path.read_text(), {"patience_s": str(seconds)}))
+
     def distribute(self, nodes: Sequence[str]) -> None:
         """Give each process a folder of its own with only its files, as on separate hosts."""
         whole = self.folder.with_name("whole")
@@ -71,7 +78,8 @@ class Nodes:
 
     def start(self, node: str, *options: str) -> None:
         settings = self.homes.get(node, self.folder) / "nodes" / f"{node}.toml"
-        self.running[node] = ForkedCommand(self.folder / f"{node}.log", "node", settings, *options)
+        arguments = ("node", settings, "--wait", PATIENCE_S, *options)
+        self.running[node] = ForkedCommand(self.folder / f"{node}.log", *arguments)
 
     def log(self, node: str) -> str:
         return (self.folder / f"{node}.log").read_text()
@@ -114,6 +122,7 @@ def grid(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Nodes]:
 def test_a_day_from_files_resumes_after_kill_9_of_half_of_it(grid: Nodes, tmp_path: Path) -> None:
     """Any process may be lost, including the operator and the edge devices."""
     nodes = grid.init("--sites", "1", "--workers", "1", load_share=LIGHT)
+    grid.set_patience(PATIENCE_S)
     options = ("--out", str(tmp_path / "out"))
     for node in nodes:
         grid.start(node, *options)
@@ -127,9 +136,8 @@ def test_a_day_from_files_resumes_after_kill_9_of_half_of_it(grid: Nodes, tmp_pa
     day = small_day()
     result = json.loads((tmp_path / "out" / "operator.json").read_text())
     optimum = day.cost(plan_central(day, Limits.of(day.network)).setpoints)
-    assert result["status"] == "converged"
+    assert (result["status"], result["excluded"]) == ("converged", []), grid.log("operator")
     assert result["cost"] == pytest.approx(optimum, rel=2e-4)
-    assert result["excluded"] == []
     plans: list[dict[str, Any]] = json.loads((tmp_path / "out" / "site-1.json").read_text())[
         "sites"
     ]
@@ -137,6 +145,14 @@ def test_a_day_from_files_resumes_after_kill_9_of_half_of_it(grid: Nodes, tmp_pa
     exchange = result["cost"] - sum(site["cost"] for site in plans)
     assert exchange == pytest.approx(-plans[0]["payment"], rel=1e-2)
     assert oct((tmp_path / "out" / "site-1.json").stat().st_mode)[-3:] == "600"
+
+
+def test_patience_scales_the_timeouts_of_a_masked_day(grid: Nodes) -> None:
+    grid.init("--sites", "1", "--workers", "1")
+    grid.set_patience(120)
+    role = build_masked_role(read_settings(grid.folder / "nodes/operator.toml"), small_day(), 1.0)
+    timeouts = role.protocol.build([]).membership.timeouts
+    assert (timeouts.site_ns, timeouts.worker_ns, timeouts.bids_ns) == (60e9, 16e9, 120e9)
 
 
 def test_a_sealed_day_from_files_resumes_after_kill_9_and_is_recorded(
@@ -198,9 +214,7 @@ def test_a_sealed_day_ends_though_one_of_four_parties_is_never_started(
     """The others remember the triple that worked, for the next day."""
     options = ("--sites", "1", "--scheme", "sealed", "--parties", "4", "--validators", "0")
     nodes = grid.init(*options)
-    settings = grid.folder / "deployment.toml"
-    text = re.sub(r"(?m)^patience_s.*\n", "", settings.read_text())
-    settings.write_text("patience_s = 5\n" + text)
+    grid.set_patience(5)
     for node in set(nodes) - {"party-1"}:
         grid.start(node, "--wait", "8", "--out", str(tmp_path / "out"))
     codes = grid.stop_after_the_day()
@@ -262,7 +276,7 @@ def test_a_party_whose_evidence_does_not_fit_ends_a_sealed_day_by_name(grid: Nod
     nodes = grid.init("--sites", "1", "--scheme", "sealed")
     directory = grid.folder / "deployment.toml"
     assert "attested = true" in directory.read_text()
-    directory.write_text(directory.read_text().replace("degree = ", "patience_s = 1\ndegree = "))
+    grid.set_patience(1)
     SoftwareProvider.create(grid.folder / "keys" / "foreign.root")
     settings = grid.folder / "nodes" / "party-2.toml"
     settings.write_text(settings.read_text().replace("software.root", "foreign.root"))

@@ -9,10 +9,12 @@ import pytest
 from tests.support.small_day import small_day, small_scenario
 from tests.support.sweep_size import sweep_size
 from veilgrid.coordination.baselines import plan_central
+from veilgrid.coordination.loop import exclude_site
 from veilgrid.errors import ConfigError
 from veilgrid.grid.lindistflow import Limits
-from veilgrid.ledger.day.client import client_of
+from veilgrid.ledger.day.client import SECOND_NS, LedgerMembership, client_of
 from veilgrid.machine import NodeId
+from veilgrid.masked.assembly import TIMEOUTS
 from veilgrid.masked.messages import BEST_RESPONSE, MESSAGES, DayResult, MaskSeed, StepEnded
 from veilgrid.masked.scheme import plan_masked
 from veilgrid.runtime.in_memory import InMemoryRunner
@@ -121,6 +123,52 @@ def test_nodes_that_crash_before_the_final_verification_fetch_the_missing_steps(
     assert result.status == "converged"
     assert result.cost == pytest.approx(optimum(), rel=2e-4)
     SettlementChecker(DAY, membership, [client_of(bus) for bus in membership.buses]).finished(world)
+
+
+def deployed_world(patience_factor: float = 1.0) -> tuple[World, LedgerMembership]:
+    """Return a day with one worker, one site process and the timeouts of a deployment."""
+    faults = Faults(workers=1, site_processes=1)
+    timeouts = TIMEOUTS.scaled(patience_factor)
+    membership = msgspec.structs.replace(membership_for(DAY, faults), timeouts=timeouts)
+    return World(machine_factories(DAY, membership, 1, faults), 1, messages=MESSAGES), membership
+
+
+@pytest.mark.parametrize(("patience_factor", "excluded"), [(1.0, ("a",)), (4.0, ())])
+def test_a_ledger_that_stalls_beyond_the_timeout_costs_a_site_and_the_result_says_so(
+    patience_factor: float, excluded: tuple[str, ...]
+) -> None:
+    """The cost is then the optimum without that site, here 6.5e-4 above the one with it."""
+    world, membership = deployed_world(patience_factor)
+    primary, *backups = map(NodeId, membership.validators)
+
+    def have_tasks(world: World) -> bool:
+        caches = [world.machine(name).cache for name in backups]
+        return all((4, site) in c.tasks for c in caches for site in membership.flexible_sites)
+
+    assert world.run(STEP_MAX, have_tasks)
+    world.crash(primary)
+    world.partition(*([name] for name in backups))
+    assert world.run_until(world.now_ns + 40 * SECOND_NS, STEP_MAX)
+    world.partition()
+    assert world.run(STEP_MAX, lambda world: result_of(world, membership) is not None)
+    result = result_of(world, membership)
+    assert (result.status, result.excluded) == ("converged", excluded)
+    day = exclude_site(DAY, membership.buses.index("a")) if excluded else DAY
+    best = day.cost(plan_central(day, Limits.of(day.network)).setpoints)
+    assert result.cost == pytest.approx(best, rel=1e-4)
+
+
+def test_a_site_that_restarts_after_the_last_step_reports_its_end_only_with_its_plan() -> None:
+    """Its process stores the set-points at that moment, and the devices follow them."""
+    world, membership = deployed_world()
+    site, operator = NodeId("site-1"), world.machine(NodeId("operator"))
+    assert world.run(STEP_MAX, lambda _: operator.ledger.view.final_iteration is not None)
+    world.crash(site, SECOND_NS)
+    assert world.run(STEP_MAX, lambda world: bool(world.decided(site)))
+    machine = world.machine(site)
+    setpoints = [machine.setpoints(client_of(bus)) for bus in membership.buses]
+    assert all(own is not None for own in setpoints)
+    assert DAY.cost(setpoints) == pytest.approx(optimum(), rel=1e-4)
 
 
 SLOW = pytest.mark.slow

@@ -16,6 +16,13 @@ from pathlib import Path
 from veilgrid.cli import main
 
 TIMEOUT_S = 300.0
+"""A test gives up on an event after this time, so that a hanging process cannot stop the suite."""
+
+PATIENCE_S = round(4 * TIMEOUT_S)
+"""The ``patience_s`` and ``--wait`` of a test in which nobody is to be taken for silent.
+
+The test gives up before a timeout excludes anybody, but not before a lost message is repeated.
+"""
 
 _CONTEXT = multiprocessing.get_context("forkserver")
 _CONTEXT.set_forkserver_preload([__name__, "pytest", "tests.support.preloaded"])

@@ -149,7 +149,7 @@ class DeploymentFile(msgspec.Struct, frozen=True, kw_only=True):
     timeout_s
         The time for which an MPC party waits for a site or for another party. It waits three times
         as long for a lost party to return. It must be longer than a process takes to restart.
-        Without an operator, validators exclude a site that is silent for half of it.
+        In a masked day, validators exclude a site that is silent for half of it.
     service_offset
         Any value but 0 turns real-time control and billing on.
     min_group_size

@@ -346,10 +346,14 @@ class EdgeDevices:
             self._has_reported_costs = True
             for name in self.devices:
                 effects += self._report_costs(name)
-        if view.is_closed and not self._is_closed:
+        if view.is_closed and not self._is_closed and self._has_all_setpoints():
             self._is_closed = True
             effects.append(Decide(DayClosed(view.iteration, self.membership.day.encode())))
         return effects
+
+    def _has_all_setpoints(self) -> bool:
+        """Return whether each site knows its plan, which it has to fetch again after a restart."""
+        return all(self.setpoints(name) is not None for name in self.devices)
 
     def _recover_setpoints(self, name: str) -> None:
         """Recover the set-points of the newest accepted solution, ignoring gap checks."""

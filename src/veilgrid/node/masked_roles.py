@@ -7,8 +7,6 @@ validators of a ledger verify the solutions.
 from collections.abc import Sequence
 from typing import Any, Final
 
-import msgspec
-
 from veilgrid.admin.attested_roles import with_attestation
 from veilgrid.community.daily.stored_plan import StoredSite
 from veilgrid.community.settings import Settings
@@ -27,6 +25,7 @@ from veilgrid.node.role import (
     ledger_membership,
     stored_site,
     with_ordering_engine,
+    with_timeouts,
 )
 from veilgrid.node.serve import ProtocolSpec
 from veilgrid.secret import SystemRandomness
@@ -40,7 +39,7 @@ def build_masked_role(settings: Settings, day: Day, base_mva: float) -> ProcessR
     buses, limits = [str(site.name) for site in day.sites], Limits.of(day.network)
     check_membership(settings, buses, ROLES, is_flexible=bool(day.flexible))
     membership = ledger_membership(settings, day.name, buses, day.flexible)
-    membership = msgspec.structs.replace(membership, timeouts=TIMEOUTS)
+    membership = with_timeouts(membership, TIMEOUTS, settings)
     me, signer = settings.node, settings.signer()
     machines: list[Machine] = []
 
@@ -76,8 +75,7 @@ def _site_plans(machine: Any, base_mva: float) -> list[StoredSite]:
     plans = []
     for bus in [bus_of(name) for name in machine.devices]:
         device = machine.devices[client_of(bus)]
-        follows_fallback = client_of(bus) in view.excluded or device.edge is None
-        x = device.site.uncontrolled if follows_fallback else device.setpoints
+        x = machine.setpoints(client_of(bus))
         amount = payments.get(client_of(bus))
         payment = None if amount is None else amount / 1e6
         plans.append(

@@ -7,11 +7,9 @@ import msgspec
 
 from veilgrid.admin.attested_roles import with_attestation
 from veilgrid.community.daily.stored_plan import StoredSite
-from veilgrid.community.deployment_file import DEFAULT_TIMEOUT_S
 from veilgrid.community.settings import Settings
 from veilgrid.coordination.neighbour.answer import MICRO
 from veilgrid.errors import SetupError
-from veilgrid.ledger.day.client import Timeouts
 from veilgrid.machine import Machine
 from veilgrid.masked.neighbour import messages
 from veilgrid.masked.neighbour.inputs import (
@@ -30,6 +28,7 @@ from veilgrid.node.role import (
     check_membership,
     ledger_membership,
     stored_site,
+    with_timeouts,
 )
 from veilgrid.node.serve import ProtocolSpec
 from veilgrid.secret import SystemRandomness
@@ -43,7 +42,7 @@ def build_neighbour_role(settings: Settings) -> ProcessRole:
     planned = inputs.roster.membership
     check_membership(settings, planned.buses, ROLES, is_flexible=bool(planned.flexible))
     membership = ledger_membership(settings, planned.day, planned.buses, planned.flexible)
-    membership = msgspec.structs.replace(membership, timeouts=_timeouts(settings))
+    membership = with_timeouts(membership, TIMEOUTS, settings)
     me, signer = settings.node, settings.signer()
     sites: list[Site] = []
     validators: list[Validator] = []
@@ -103,18 +102,6 @@ def _read_inputs(settings: Settings) -> ProcessInputs:
             f"{advice}, or write the day again with `veilgrid init --next-day`"
         )
     return inputs
-
-
-def _timeouts(settings: Settings) -> Timeouts:
-    """Scale the times after which a participant counts as silent by the deployment's timeout."""
-    factor = settings.deployment.timeout_s / DEFAULT_TIMEOUT_S
-    return msgspec.structs.replace(
-        TIMEOUTS,
-        bids_ns=round(factor * TIMEOUTS.bids_ns),
-        site_ns=round(factor * TIMEOUTS.site_ns),
-        worker_ns=round(factor * TIMEOUTS.worker_ns),
-        retry_ns=round(min(factor, 1.0) * TIMEOUTS.retry_ns),
-    )
 
 
 def _site_plan(site: Site, base_mva: float) -> StoredSite:

@@ -10,15 +10,17 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+import msgspec
 import numpy as np
 
 from veilgrid.attest.evidence import Provider
 from veilgrid.community.daily.stored_plan import StoredDevice, StoredSite, StoredSolution
+from veilgrid.community.deployment_file import DEFAULT_TIMEOUT_S
 from veilgrid.community.settings import SCHEMES, ProcessEntry, Settings
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.grid.network import Floats
 from veilgrid.grid.site import Site
-from veilgrid.ledger.day.client import LedgerMembership
+from veilgrid.ledger.day.client import LedgerMembership, Timeouts
 from veilgrid.node.serve import ProtocolSpec
 from veilgrid.plan import schemes
 
@@ -127,6 +129,14 @@ def ledger_membership(
         is_attested=settings.deployment.attested,
         uses_cometbft=settings.deployment.ledger == "cometbft",
     )
+
+
+def with_timeouts(
+    membership: LedgerMembership, defaults: Timeouts, settings: Settings
+) -> LedgerMembership:
+    """Return the membership with a protocol's default timeouts, scaled by ``patience_s``."""
+    factor = settings.deployment.timeout_s / DEFAULT_TIMEOUT_S
+    return msgspec.structs.replace(membership, timeouts=defaults.scaled(factor))
 
 
 def with_ordering_engine(

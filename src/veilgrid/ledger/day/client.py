@@ -64,6 +64,16 @@ class Timeouts(msgspec.Struct, frozen=True):
     status_ns: int = SECOND_NS
     batch_ns: int = 0
 
+    def scaled(self, factor: float) -> "Timeouts":
+        """Scale the times after which a participant counts as silent. Retries only get faster."""
+        return msgspec.structs.replace(
+            self,
+            bids_ns=round(factor * self.bids_ns),
+            site_ns=round(factor * self.site_ns),
+            worker_ns=round(factor * self.worker_ns),
+            retry_ns=round(min(factor, 1.0) * self.retry_ns),
+        )
+
 
 class LedgerMembership(msgspec.Struct, frozen=True):
     """The participants of a run and their keys, identical for all of them.
