@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 
 from tests.support.community import veilgrid
-from tests.support.forked_command import ForkedCommand
+from tests.support.forked_command import PATIENCE_S, ForkedCommand
 from tests.support.free_ports import free_ports
 from tests.support.small_day import small_scenario
 from veilgrid.admin.next_day import set_toml_keys
@@ -48,7 +48,7 @@ class PriceFeed(PlainHandler):
         self.wfile.write(all_week(self.price).encode())
 
 
-def found(home: Path, prices: str, *rules: str) -> np.ndarray:
+def found(home: Path, prices: str, *rules: str, patience_s: int = PATIENCE_S) -> np.ndarray:
     """Set up the hosts, with two more buses that have no load; return the loads of `a` and `b`."""
     scenario, dso = small_scenario(), home / "dso"
     network = scenario.network
@@ -72,7 +72,7 @@ def found(home: Path, prices: str, *rules: str) -> np.ndarray:
         f'retry_minutes = 0\n[buy]\nsource = "{prices}"\npublic = true\n'
         '[limit]\nsource = "../limit.json"\nunit = "kW"\n'
     )
-    keys = {"bulletin_port": str(free_ports(1)), "patience_s": "12"}
+    keys = {"bulletin_port": str(free_ports(1)), "patience_s": str(patience_s)}
     (dso / "deployment.toml").write_text(set_toml_keys((dso / "deployment.toml").read_text(), keys))
     veilgrid("key", "rotate", dso)
     for name in MEMBERS:
@@ -86,7 +86,7 @@ def test_days_are_planned_without_an_offline_member_and_after_the_operators_host
     log = tmp_path / "log"
     with ExitStack() as stack:
         server = stack.enter_context(ThreadServer(PriceFeed, "127.0.0.1:0", ""))
-        load = found(tmp_path, f"http://{server.address}/prices")
+        load = found(tmp_path, f"http://{server.address}/prices", patience_s=12)
         processes = [
             stack.enter_context(ForkedCommand(log, "node", config, "--rehearse", days))
             for name, days in {"dso": 1, "coop": 2, "third": 2, "fourth": 2}.items()
@@ -127,9 +127,10 @@ def test_each_home_plans_alone_if_a_member_claims_more_than_the_network_carries(
         found(tmp_path, f"http://{server.address}/prices", *rules)
         claim = "interval,c\n" + "".join(f"{interval},0.95\n" for interval in range(4))
         (tmp_path / "offline" / "sites" / "offline-site" / "load_p_mw.csv").write_text(claim)
+        options = ("--rehearse", 1, "--wait", PATIENCE_S)
         processes = {
             config.stem: stack.enter_context(
-                ForkedCommand(tmp_path / f"{config.stem}.log", "node", config, "--rehearse", 1)
+                ForkedCommand(tmp_path / f"{config.stem}.log", "node", config, *options)
             )
             for name in ("dso", *MEMBERS)
             for config in (tmp_path / name).glob("nodes/*.toml")
