@@ -262,16 +262,16 @@ def test_a_member_sees_its_grid_reading_and_the_notices_of_its_controller(commun
     assert notice not in show(community.anna, "member", NOW_S + 60)[1]
 
 
-def test_a_reading_that_arrives_while_a_page_is_being_built_is_shown(community):
+def test_a_report_that_arrives_while_a_page_is_being_built_counts_as_current(community):
     """On a slow computer, the demo's clock advances by minutes during one request."""
     later_s = NOW_S + 120
-    sites = {"home-1": SiteReport(-1.25, later_s)}
+    sites = {"home-1": SiteReport(-1.25, later_s, ("A notice.",))}
     SetpointFile(community.settings("anna-site")).update({}, later_s, sites)
     times = iter([NOW_S])
     monitor = ProcessMonitor(community.anna)
     app = application(community.anna / "nodes", watch=monitor, clock=lambda: next(times, later_s))
     view = get(app, "/api/member")[0].json()
-    assert (view["now"], view["measured"]["grid_kw"]) == ("2026-06-18T13:20:00+02:00", -1.25)
+    assert (view["now"], view["notices"]) == ("2026-06-18T13:20:00+02:00", ["A notice."])
 
 
 def test_a_member_sees_what_it_saved_against_staying_alone(community):
