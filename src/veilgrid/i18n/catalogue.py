@@ -69,4 +69,4 @@ def install_language(environment: Environment, language: str) -> None:
     environment.filters["date"] = partial(format_date, language)
     environment.filters["names"] = partial(format_list, language)
     environment.filters["notice"] = partial(translate, language)
-    environment.tests["abridged"] = partial(is_abridged, language)
+    environment.filters["is_abridged"] = partial(is_abridged, language)
