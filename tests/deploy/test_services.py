@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from tests.support.community import veilgrid
 from tests.support.community_log import LocalLog
 from tests.support.free_ports import free_ports
+from veilgrid.admin.founding import installed_files
 from veilgrid.community.billing.bill_messages import BillJob
 from veilgrid.community.billing.periods import Period, make_bill_job
 from veilgrid.community.daily.calendar import horizon_on
@@ -154,7 +155,8 @@ def with_bulletins(site: Settings, days: list[date]) -> Directory:
 
 def job_before_the_log(site: Settings, days: list[date]) -> BillJob:
     """Return the terms of October for a log that was founded in November."""
-    log = LocalLog(site.deployment, lambda: 1794000000.0)
+    operator = read_settings(site.state_folder.parents[1] / "nodes" / "operator.toml")
+    log = LocalLog(site.deployment, lambda: 1794000000.0, installed_files(operator))
     period = Period(DAY.replace(day=1), days[-1] + timedelta(1), site.deployment)
     return make_bill_job(log.state, with_bulletins(site, days), period)
 
