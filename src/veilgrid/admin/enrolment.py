@@ -369,7 +369,7 @@ def _install_files(
     try:
         installed = read_deployment(folder / DEPLOYMENT_FILE)
         losses = privacy_losses(installed, offered)
-        if installed.daily_inputs_port and _founders(installed) != _founders(offered):
+        if installed.has_log and _founders(installed) != _founders(offered):
             losses.append("the parties or the operator change, and with them the community's ID")
     except (ConfigError, SetupError):  # This is the first bundle, or it repairs a damaged file.
         losses = []
@@ -437,8 +437,7 @@ def privacy_losses(installed: DeploymentFile, offered: DeploymentFile) -> list[s
         "fewer colluding parties could read your data": (
             lowest_degree(offered) < lowest_degree(installed)
         ),
-        "the community would have no log": installed.daily_inputs_port
-        and not offered.daily_inputs_port,
+        "the community would have no log": installed.has_log and not offered.has_log,
         "attestation is turned off": installed.attested and not offered.attested,
         "partial_meter_files lets the operator probe your readings": (
             offered.partial_meter_files and not installed.partial_meter_files

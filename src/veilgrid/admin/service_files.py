@@ -206,7 +206,7 @@ def _mounts(folder: Path, settings: Settings) -> list[str]:
     # The sites of members without a computer are forecast from the grid operator's meter files.
     readable += ["inputs/meters"] if node.removeprefix("site-").isdecimal() else []
     readable += [] if deployment.public_parameters_file else [deployment.scenario]
-    if settings.me.role == "operator" and deployment.daily_inputs_port:
+    if settings.me.role == "operator" and deployment.has_log:
         writable += [DEPLOYMENT_FILE, REQUESTS_FOLDER]
         readable += ["authority", "public", "inputs.toml", "inputs"]
     else:

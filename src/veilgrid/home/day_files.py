@@ -187,7 +187,7 @@ def read_day(
     for name in unused_files(files, (*FILES, ENERGY_FILE, READINGS_FILE)):
         advice = "name it after the table that it replaces, such as load_p_kw.csv"
         diagnostics.add_warning(f"{planning_run.day}/{name}", "is not read", advice)
-    if settings.deployment.daily_inputs_port and "tariff.csv" in table_names_in(files):
+    if settings.deployment.has_log and "tariff.csv" in table_names_in(files):
         diagnostics.add_warning("tariff.csv", "is ignored, because the community's prices apply")
     states = read_states(
         find_table(day_folder, ENERGY_FILE, diagnostics), diagnostics, scenario.horizon
@@ -228,7 +228,7 @@ def store_standalone_plan(settings: Settings, sites: list[StoredSite]) -> None:
 
     Live control makes its own stand-alone schedule; without it, devices follow a stored plan.
     """
-    if settings.deployment.service_offset:
+    if settings.deployment.has_services:
         mark_infeasible(settings)
     else:
         store_plan(settings, sites)
@@ -315,7 +315,7 @@ def _prepare_site_data(
     errors: dict[str, Floats] = {}
     known_series: list[tuple[str, str]] = []
     if inputs is not None and (
-        settings.deployment.service_offset or (data_folder / HISTORY_FOLDER).is_dir()
+        settings.deployment.has_services or (data_folder / HISTORY_FOLDER).is_dir()
     ):
         from veilgrid.home.forecasts import forecast_site
 
@@ -398,7 +398,7 @@ def fixed_parameter_horizons(
     The public parameters of the MPC are fixed if the operator publishes no daily inputs. The MPC
     parties then know only the number of intervals, so everybody assumes one day from midnight.
     """
-    if _DAY_MINUTES % count or settings.deployment.daily_inputs_port:
+    if _DAY_MINUTES % count or settings.deployment.has_log:
         return None
     minutes = _DAY_MINUTES // count
     typical = Horizon(start="2000-01-01T00:00Z", interval_minutes=minutes, interval_count=count)

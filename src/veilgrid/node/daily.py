@@ -68,7 +68,7 @@ def plan_daily(
 
         compile_storage_kernel()
     with settling_in_background(planner.read_settings, planner.output_folder):
-        if settings.deployment.daily_inputs_port:
+        if settings.deployment.has_log:
             with serve_changes(settings, partial(status.set_warning, "edited_files")):
                 return _LogDriver(planner, status, render, rehearsal).run()
         with running_services(settings, planner.output_folder(settings), render, status):
@@ -198,7 +198,7 @@ class _LogDriver:
         return is_stopped or time.monotonic() >= self._leave_s
 
     def _has_control(self) -> bool:
-        return bool(self._settings.deployment.service_offset)
+        return self._settings.deployment.has_services
 
     async def _run_services(self) -> None:
         """Run until the end, or until a charter turns live control and billing on or off."""

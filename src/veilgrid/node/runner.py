@@ -57,7 +57,7 @@ def running_services(
     stopped, tasks = threading.Event(), dict[str, Callable[[], object]]()
     role, controller = settings.me.role, None
     build: MachineFactory = _log_machine
-    if settings.deployment.service_offset and role in ("operator", "party", "site"):
+    if settings.deployment.has_services and role in ("operator", "party", "site"):
         archive = Archive(plans / BILLS_FOLDER, render, settings.me)
         if role == "site":
             controller = Controller(settings, time.time, status)

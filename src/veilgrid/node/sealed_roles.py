@@ -132,7 +132,7 @@ def plan_group_rule(
     the difference between the two totals would be the demand of whoever is missing.
     """
     deployment, run = settings.deployment, settings.planning_run
-    if not deployment.daily_inputs_port:
+    if not deployment.has_log:
         return ANY_GROUP
     members = tuple(
         tuple(buses.index(bus) for bus in entry.buses)

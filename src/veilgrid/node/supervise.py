@@ -119,7 +119,7 @@ def _retire_parties(
 
     retired = []
     try:
-        if not read_deployment(folder / DEPLOYMENT_FILE).daily_inputs_port:
+        if not read_deployment(folder / DEPLOYMENT_FILE).has_log:
             return []
         for settings in retired_parties(Host.open(folder)):
             supervisor.kill(settings.path.stem)

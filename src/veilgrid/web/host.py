@@ -197,7 +197,7 @@ class HostFiles:
     def next_bill(self) -> str:
         """Return the day after the current period, or nothing if the deployment does not bill."""
         deployment = self.processes[0].deployment
-        return str(period_of(deployment, self.now.date()).end) if deployment.service_offset else ""
+        return str(period_of(deployment, self.now.date()).end) if deployment.has_services else ""
 
     def next_run(self) -> str:
         """Describe the next planning run, or return an empty string if there is none."""

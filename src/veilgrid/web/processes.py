@@ -158,7 +158,7 @@ class ProcessMonitor:
         self._folder, self._local_files = folder, [settings.path for settings in local]
         self.local_roles = frozenset(settings.me.role for settings in local)
         has_vote = not self.local_roles.isdisjoint(("operator", "party"))
-        self.can_approve = has_vote and bool(deployment.daily_inputs_port)
+        self.can_approve = has_vote and deployment.has_log
         local_nodes = {settings.me.node for settings in local}
         self._monitored = [
             _MonitoredProcess(

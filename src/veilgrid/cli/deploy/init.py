@@ -557,7 +557,7 @@ def _next_day(
         loaded = _in_zone(loaded, before.zone, is_chosen=True)
     warnings = print_warnings(loaded.remarks)
     is_sealed = uses_mpc(before.scheme)  # This is the scheme, not the encryption of keys.
-    is_daily = bool(prices or before.daily_inputs_port)
+    is_daily = bool(prices or before.has_log)
     day = NextDay(
         scenario=_scenario_reference(scenario, folder),
         buses=tuple(str(site.name) for site in loaded.day().sites),

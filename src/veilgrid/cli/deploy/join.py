@@ -179,7 +179,7 @@ def join(
     sites = [entry.node for entry in entries if entry.role == "site"]
     _show_parties(folder, trusted)
     _warn_of_billing_changes(rules, _billing_rules(folder))
-    if read_deployment(folder / DEPLOYMENT_FILE).daily_inputs_port:
+    if read_deployment(folder / DEPLOYMENT_FILE).has_log:
         _show_community(Host.open(folder), is_founder=not (admission or invitation))
     if mqtt:
         files = {"password_file": mqtt_password_file, "authority": mqtt_authority}

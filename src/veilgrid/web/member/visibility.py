@@ -134,7 +134,7 @@ def visibility(
                 roles[1] = operator._replace(does_not_see="", caveat="")
         else:
             warnings += _party_warnings(deployment, terms)
-        if deployment.service_offset:  # Real-time (live) control is on.
+        if deployment.has_services:  # Real-time (live) control is on.
             roles.append(_live_control(deployment))
             warnings += _live_warnings(deployment, is_operator_host=is_operator_host)
     return Visibility(
