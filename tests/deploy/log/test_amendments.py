@@ -4,6 +4,7 @@ import random
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from tests.support.community_log import LocalLog
 from tests.support.log_world import DAY_S, START_S, TODAY, TOMORROW, join, street
@@ -11,6 +12,7 @@ from veilgrid.billing.terms import BillingTerms, Member
 from veilgrid.community.billing.bill_messages import Account, BillJob
 from veilgrid.community.billing.member_details import with_member_details
 from veilgrid.community.log.approvals import is_vouched_for
+from veilgrid.community.log.changes import enact
 from veilgrid.community.log.execution import LogApplication
 from veilgrid.community.log.records import (
     Amend,
@@ -24,7 +26,7 @@ from veilgrid.community.log.records import (
     Tick,
     digest,
 )
-from veilgrid.community.log.view import add_days
+from veilgrid.community.log.view import LogState, add_days
 from veilgrid.grid.horizon import Horizon
 from veilgrid.ledger.pbft.messages import Configuration
 from veilgrid.ledger.pbft.service import Context
@@ -37,6 +39,11 @@ class Street(LocalLog):
 
     def amend(self, node: str, point: str = "", power_kw: float = 0.0, by: str = "operator"):
         return self.execute(by, Propose(Amend(node, "", point, power_kw)))
+
+    def set_power(self, node: str, power_kw: float, point: str = ""):
+        """Propose a power, and have a second organisation approve it if that is needed."""
+        rejection = self.amend(node, point, power_kw)
+        return self.amend(node, point, power_kw, "party-2") if self.state.proposals else rejection
 
     def pass_days(self, count: int) -> None:
         self.now_s += count * DAY_S
@@ -64,7 +71,7 @@ class Street(LocalLog):
 def test_an_amendment_keeps_the_process_and_starts_with_the_next_plan() -> None:
     log = Street()
     before = log.state.processes()
-    assert log.execute("operator", Propose(Amend("anna", "Anna Berg", "AT1", 11.0))) is None
+    log.approve(Amend("anna", "Anna Berg", "AT1", 11.0))
     anna = log.state.members["anna"]
     assert log.state.processes() == before
     assert anna.details_on(TODAY) == join("anna")
@@ -92,16 +99,37 @@ def test_amendments_and_joins_have_the_same_checks(change, rejection) -> None:
 
 def test_the_log_takes_few_amendments_a_day_and_a_returning_member_no_lost_meter() -> None:
     log = Street()
-    assert [log.amend("ben", "AT2", kw) for kw in (1, 2, 3, 4)][2:] == [None, Rejection.TOO_MANY]
+    rejections = [log.set_power("ben", kw, "AT2") for kw in (1, 2, 3, 4)]
+    assert rejections[2:] == [None, Rejection.TOO_MANY]
     log.execute("operator", Propose(Remove("ben")))
     assert log.amend("anna", "AT2") is None
     assert log.execute("operator", Propose(join("ben"))) is Rejection.METER_TAKEN
 
 
+def test_the_operator_raises_a_power_alone_but_lowers_it_only_with_a_second_organisation() -> None:
+    log = Street()
+    log.set_power("anna", 11.0)
+    powers_kw = []
+    for power_kw, sender in ((22.0, "operator"), (0.1, "operator"), (0.1, "party-1")):
+        assert log.amend("anna", power_kw=power_kw, by=sender) is None
+        powers_kw.append(log.state.members["anna"].details().power_kw)
+    assert powers_kw == [22.0] * 3
+    log.amend("anna", power_kw=0.1, by="party-2")
+    assert log.state.members["anna"].details().power_kw == 0.1
+
+
+def test_a_club_that_runs_all_parties_lowers_a_power_alone() -> None:
+    deployment = street()
+    entries = [replace(p, organisation=p.organisation and "club") for p in deployment.process]
+    log = LocalLog(replace(deployment, process=tuple(entries)), lambda: START_S)
+    assert log.execute("operator", Propose(Amend("anna", "", "", 2.2))) is None
+    assert log.state.members["anna"].details().power_kw == 2.2
+
+
 def test_a_bill_has_the_highest_power_since_its_period_began() -> None:
     log = Street()
     for power_kw in (11.0, 22.0, 17.0):
-        log.amend("anna", power_kw=power_kw)
+        log.set_power("anna", power_kw)
         log.pass_days(10)
     powers = [log.job(add_days(TODAY, n), 7).accounts["anna"].power_kw for n in (0, 1, 20, 21)]
     assert powers == [None, 22.0, 22.0, 17.0]
@@ -159,7 +187,7 @@ def test_the_operator_does_not_vouch_for_a_point_that_corrupt_parties_could_have
 def test_older_rules_treat_what_version_3_adds_as_undecodable(version) -> None:
     state = Street(rules_version=version).state
     old = state.charters[0].charter
-    typed = msgspec.structs.replace(old, values=b"values")
+    typed = replace(old, values=b"values")
     changes = [Amend("anna", "", "", 1.0), ConvertCharter(0, b"values"), Found(typed, ())]
     changes.append(ChangeCharter(typed, digest(old)))
     entries = [msgspec.msgpack.encode(Entry(int(START_S) + 9, Propose(c))) for c in changes]
@@ -167,3 +195,4 @@ def test_older_rules_treat_what_version_3_adds_as_undecodable(version) -> None:
     application = LogApplication(Configuration(0, (), (), 0))
     for entry in entries:
         assert application.apply(state, Context("party-1", 0, 0, b""), entry) == (state, b"")
+    assert enact(LogState(state.founders), Found(typed, ()), ()) is Rejection.NEWER_RULES

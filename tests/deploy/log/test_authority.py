@@ -5,7 +5,9 @@ and cast votes that are too few even with its help. Whatever a service reads fro
 the `facts`, and is compared before and after each operation of that organisation.
 """
 
+import math
 import random
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -94,10 +96,17 @@ class Trial:
         votes |= {(n, "close", key): True for key, t in topics for n in t.closers}
         votes |= {(n, "report", key): vote for key, t in topics for n, vote in t.reports.items()}
         votes |= {(n, "clock"): time_s for n, time_s in state.clocks.items()}
+        lowered = {
+            (node, index): new.power_kw
+            for node, member in members
+            for index, (old, new) in enumerate(pairwise(member.details_since("")))
+            if (new.power_kw or math.inf) < (old.power_kw or math.inf)
+        }
         return {
             "charter": {("",): (state.charters, state.founders, state.founded_day)},
             "values of earlier charters": {("", k): v for k, v in state.conversions.items()},
             "details of members": {(n,): m.amendments for n, m in members if m.amendments},
+            "lower powers of members": lowered,
             "addresses that processes dial": {("",): state.moves}
             | {key: (peer.host, peer.port) for key, peer in peers.items() if peer.port},
             "admissions": {(n,): (m.join, m.first_day, m.approvers) for n, m in members},

@@ -154,7 +154,8 @@ def correct(
 ) -> int:
     """Change the power, the name or the metering point of MEMBER, which keeps its membership.
 
-    DIR is the operator's folder or a party's. It needs the same approvals as a new member.
+    DIR is the operator's folder or a party's. It needs the same approvals as a new member,
+    and a lower power also that of a second organisation, if there is one.
 
     Example:
       veilgrid member correct dso home-2 --power 22

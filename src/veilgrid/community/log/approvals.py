@@ -1,5 +1,6 @@
 """The approvals that a change needs [log 2]."""
 
+import math
 from typing import NamedTuple
 
 from veilgrid.community.log.records import (
@@ -59,14 +60,26 @@ def count_approvals(state: LogState, change: Change, approvers: tuple[str, ...])
     if isinstance(change, Remove) and needed > 1:
         return by_parties
     needs_operator = state.rules_version > 1 and needed == 1 and not isinstance(change, ReplaceKey)
-    # A new key can fetch a member's statements, and a member that is re-admitted is billed.
-    if change.node in state.members and isinstance(change, Join | ReplaceKey):
+    if _can_harm_member(state, change):
         organisation_count = len(set(charter.organisations.values()))
         needed = max(needed, min(corrupt_max(len(parties)) + 1, organisation_count))
     given = _count_organisations(charter, approvers, needed)
     if needs_operator and operator_organisation(charter).isdisjoint(approvers):
         given = min(given, needed - 1)
     return Tally(given, needed)
+
+
+def _can_harm_member(state: LogState, change: Join | ReplaceKey | Remove | Amend) -> bool:
+    """Return whether a change needs approvals among which one must be honest.
+
+    A new key can fetch a member's statements, and a member that is re-admitted is billed. One whose
+    power is lowered still counts towards a group, but no longer hides the others in its sums.
+    """
+    if (member := state.members.get(change.node)) is None:
+        return False
+    if isinstance(change, Amend):
+        return (change.power_kw or math.inf) < (member.details().power_kw or math.inf)
+    return isinstance(change, Join | ReplaceKey)
 
 
 def is_vouched_for(state: LogState, node: str, metering_point: str = "") -> bool:

@@ -74,7 +74,7 @@ def enact(state: LogState, change: Change, approvers: tuple[str, ...]) -> LogSta
 def needs_newer_rules(state: LogState, change: Change) -> bool:
     """Return whether a change has a type or a field that the log's present version lacks.
 
-    The founding follows no earlier charter, so it may have values.
+    The founding follows no earlier charter, so `_found` checks it against its own version.
     """
     match change:
         case Found(charter) if not state.is_founded:
@@ -164,6 +164,8 @@ def _found(state: LogState, change: Found, approvers: tuple[str, ...]) -> LogSta
     charter = change.charter
     if not _is_well_formed(charter) or not has_valid_schedule(charter.log_settings):
         return Rejection.INVALID_CHARTER
+    if charter.values and charter.rules_version < 3:
+        return Rejection.NEWER_RULES
     others = [entry for entry in charter.parties if not _OWN_NODE.fullmatch(entry.node)]
     if charter.operator.organisation in {entry.organisation or entry.node for entry in others}:
         return Rejection.INVALID_CHARTER  # Beside its own party, the operator would count as two.
