@@ -4,22 +4,25 @@ import json
 import shutil
 import socket
 from collections.abc import Iterator
+from datetime import date
 from pathlib import Path
-from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from tests.support.changing_community import ChangingCommunity
 from tests.support.community import veilgrid
 from tests.support.free_ports import free_ports
-from veilgrid.admin.members import handover
 from veilgrid.admin.members.handover import delete_party, retired_parties
 from veilgrid.admin.members.host import Host
 from veilgrid.admin.members.invitations import decode_invitation
 from veilgrid.admin.members.join import join_with_invitation
 from veilgrid.admin.terms import community_terms
+from veilgrid.community.billing.bill_messages import BillSlot
+from veilgrid.community.billing.periods import make_bill_job, recent_periods
+from veilgrid.community.billing.slots import LAPSED, bill_topic, terms_topic
 from veilgrid.community.log.folder import certified_batches, export
-from veilgrid.community.log.records import Approve, Rejection
+from veilgrid.community.log.records import Approve, Rejection, Report
 from veilgrid.community.settings import DAILY_INPUTS_PORT_OFFSET
 from veilgrid.errors import InputError, SetupError
 from veilgrid.node.supervise import check_not_restored, run_host
@@ -58,6 +61,22 @@ def retired(club: ChangingCommunity) -> list[str]:
     return [settings.node for settings in retired_parties(Host.open(club.dso))]
 
 
+def decide(club: ChangingCommunity, report: Report) -> None:
+    for party in ("party-1", "party-2"):
+        assert club.world.execute(party, report).rejection is None
+
+
+def open_slot(club: ChangingCommunity) -> BillSlot:
+    """Have the parties decide the terms of the present period's bill, with one member."""
+    club.join("cleo", club.invite("home-1", "cleo"))
+    context = club.world.machine("party-1").context
+    state = context.log.state
+    *_, period = recent_periods(state, date.fromisoformat(state.today))
+    slot, job = BillSlot(period.label, 0), make_bill_job(state, context.directory, period)
+    decide(club, Report(terms_topic(slot), msgspec.msgpack.encode(job)))
+    return slot
+
+
 def test_an_invitation_gives_one_party_to_whoever_makes_the_keys(club: ChangingCommunity) -> None:
     with pytest.raises(InputError, match="choose another name"):
         invite(club, "dso")
@@ -80,8 +99,9 @@ def test_an_invitation_gives_one_party_to_whoever_makes_the_keys(club: ChangingC
 
 
 def test_handovers_go_one_at_a_time_and_the_old_party_stays_while_it_is_needed(
-    club: ChangingCommunity, monkeypatch: pytest.MonkeyPatch
+    club: ChangingCommunity,
 ) -> None:
+    slot = open_slot(club)
     early, port = invite(club, "bank"), free_ports(1)
     take_over(club, "town", invite(club, "town"), port)
     with pytest.raises(InputError, match="starts on 2026-10-07"):
@@ -96,14 +116,11 @@ def test_handovers_go_one_at_a_time_and_the_old_party_stays_while_it_is_needed(
         invite(club, "bank")
 
     club.world.skip_days(1)
-    job = SimpleNamespace(parties=("party-1", "party-2", "party-3", "party-4"))
-    slot = SimpleNamespace(job=job, slot=SimpleNamespace(label="2026-09-01"))
     with socket.create_server(("127.0.0.1", port)):
-        with monkeypatch.context() as patch:
-            patch.setattr(handover, "_unfinished_slots", lambda _: [slot])
-            assert retired(club) == []
-            with pytest.raises(InputError, match="bill from 2026-09-01: is unfinished"):
-                invite(club, "bank")
+        assert retired(club) == []
+        with pytest.raises(InputError, match=f"bill from {slot.label}: is unfinished"):
+            invite(club, "bank")
+        decide(club, Report(bill_topic(slot), LAPSED))
         assert take_over(club, "bank", early, 4002)["status"] == "approved"
     terms = community_terms(club.state("dso"), "2026-10-10")
     assert (terms.parties_by_organisation, terms.sole_reader) == (

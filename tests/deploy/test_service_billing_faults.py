@@ -29,6 +29,7 @@ from veilgrid.billing.totals import MeterSeries
 from veilgrid.community.billing.bill_client import Draft
 from veilgrid.community.billing.bill_messages import (
     Account,
+    BillCopy,
     BillDelivery,
     BillIndex,
     BillInput,
@@ -238,7 +239,8 @@ def test_a_correction_is_not_written_without_the_amount_that_it_deducts(street, 
 def test_a_correction_waits_for_a_member_that_is_offline_and_for_the_bill_before(street):
     def lose_first_bill(_, send):
         is_first = isinstance(send.message, BillDelivery) and send.message.bill.slot == FIRST
-        return None if is_first and send.to == "ben-site" else send
+        is_lost = is_first or isinstance(send.message, BillCopy)
+        return None if is_lost and send.to == "ben-site" else send
 
     street.tamper = lose_first_bill
     street.start(*street.nodes("anna-site"))
@@ -722,11 +724,8 @@ def test_a_new_party_corrects_a_bill_on_inputs_that_it_cannot_read(
     assert sent(street, name, BillRound)
 
 
-@pytest.mark.parametrize("count", [2, 3])
-def test_a_bill_is_corrected_after_most_parties_have_been_replaced(street, count):
-    """Two of the first parties can still use the first inputs. With one, they are sent again."""
-    street.start(*street.nodes())
-    street.run_slot(DAY, 0)
+def replace_parties(street, count: int) -> None:
+    """Hand one party over on each day after the first bill."""
     for number, old in enumerate(PARTIES[:count]):
         street.set_clock(DAY + timedelta(2 + number), 12)
         street.log.execute(PARTIES[-1], Tick())
@@ -735,6 +734,14 @@ def test_a_bill_is_corrected_after_most_parties_have_been_replaced(street, count
         street.change(process=tuple(new.me if p.node == old else p for p in entries))
         street.stop(old)
         street.start_as(new)
+
+
+@pytest.mark.parametrize("count", [2, 3])
+def test_a_bill_is_corrected_after_most_parties_have_been_replaced(street, count):
+    """Two of the first parties can still use the first inputs. With one, they are sent again."""
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
+    replace_parties(street, count)
     changed = NET_KWH | {"cara": NET_KWH["cara"] + 1}
     street.write_readings("cara", DAY, changed["cara"])
     street.run_slot(DAY, 1)

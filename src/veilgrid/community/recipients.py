@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from veilgrid import disclosures
-from veilgrid.community.billing.bill_messages import BillDelivery
+from veilgrid.community.billing.bill_messages import BillCopy, BillDelivery
 from veilgrid.community.directory import Directory
 from veilgrid.community.sums.messages import FlexibilityMessage, SlotResult
 from veilgrid.disclosures import Disclosure, Recipient
@@ -55,6 +55,8 @@ def forbidden_parts(send: Send, directory: Directory) -> list[str]:
         parts = _parts_of_result(message)
     elif isinstance(message, BillDelivery):
         parts = _parts_of_bill(message, send.to)
+    elif isinstance(message, BillCopy):
+        parts = _parts_of_copy(message, send.to)
     else:
         return []
     if send.to in directory.parties:
@@ -85,5 +87,15 @@ def _parts_of_bill(delivery: BillDelivery, node: str) -> Iterator[_Part]:
     own_members = bill.job.members_of(node)
     for member in sorted({*delivery.seeds, *bill.outputs}):
         yield _Part(f"the totals of {member}", disclosures.BILL_TOTALS, member in own_members)
-    for addressee in bill.notes:
+    yield from _parts_of_notes(bill.notes, node)
+
+
+def _parts_of_copy(copy: BillCopy, node: str) -> Iterator[_Part]:
+    for member, signed in copy.outputs.items():
+        yield _Part(f"the totals of {member}", disclosures.BILL_TOTALS, signed.node == node)
+    yield from _parts_of_notes(copy.notes, node)
+
+
+def _parts_of_notes(notes: Mapping[str, bytes], node: str) -> Iterator[_Part]:
+    for addressee in notes:
         yield _Part(f"the note for {addressee}", disclosures.BILL_NOTE, addressee == node)

@@ -124,6 +124,7 @@ SUPPLIED_READINGS: Final = StateKind("supplied/{}.msgpack", _FAIL, _HISTORY_DAYS
 BILLING_STATUS: Final = StateKind("billing/status.json", _IGNORE, is_flushed=False)
 BILLS_SENT: Final = StateKind("bills/sent/{}.msgpack", _SET_ASIDE, _SLOT_DAYS, "msgpack")
 BILLS_COLLECTED: Final = StateKind("bills/collected.json", _SET_ASIDE)
+BILL_COPIES: Final = StateKind("bills/copies/{}.msgpack", _SET_ASIDE, _SLOT_DAYS, "msgpack")
 BILL_INPUTS: Final = StateKind("bills/inputs/{}.msgpack", _SET_ASIDE, _SLOT_DAYS, "msgpack")
 BILL_ATTEMPTS: Final = StateKind("bills/attempts/{}.msgpack", _SET_ASIDE, _SLOT_DAYS, "msgpack")
 BILL_RESULTS: Final = StateKind("bills/results/{}.msgpack", _SET_ASIDE, encoding="msgpack")

@@ -122,7 +122,7 @@ class OperatorBilling(BillingClient):
             if self.me in state.headers or not state.may_close:
                 raise
             supply = Supply.of_invalid_files()
-        if supply is None or (self.me in state.headers and not supply.is_changed):
+        if supply is None or (not supply.is_changed and self._has_input(state)):
             return None
         is_enough = is_group_large_enough(job, {*state.sources, *supply.members})
         if not (is_enough or state.may_close or claims.earlier_count):
@@ -146,6 +146,10 @@ class OperatorBilling(BillingClient):
             claims, members=supply.members, spare=supply.spare, is_changed=supply.is_changed
         )
         return Draft(claims, supplied_series(job.terms, supply.meters), notes)
+
+    def _has_input(self, state: SlotState) -> bool:
+        """Return whether an input is in force that the parties can obtain from here again."""
+        return self.sent_input(state.headers.get(self.me)) is not None
 
     def _addresses(
         self, job: BillJob, closed: list[Bill], diagnostics: Diagnostics
@@ -227,10 +231,21 @@ class OperatorBilling(BillingClient):
             return "waiting", f"{outlook}."
         billed = last if last.is_billed else last.billed
         if billed is not None and billed.slot not in self.collected:
-            return "running", ""
+            return self._collecting(states)
         cause = "; ".join(self._shortcomings(last, billed))
         detail = f"{cause[0].upper()}{cause[1:]}. {outlook}." if cause else ""
         return "closed" if billed or last.revision else "failed", detail
+
+    def _collecting(self, states: list[SlotState]) -> tuple[RunState, str]:
+        """Return the state of a period whose result is not in the archive yet."""
+        if not (absent := {m for state in states for m in self.members_without_copy(state)}):
+            return "running", ""
+        return (
+            "failed",
+            "The parties do not deliver the bill. It still lacks the statements of "
+            f"{format_names(sorted(absent))}, which their processes send if they have them; "
+            "otherwise `veilgrid bill` has to bill the period.",
+        )
 
     def _shortcomings(self, last: SlotState, billed: SlotState | None) -> list[str]:
         """Return what a period's latest bill lacks, or why it has none."""

@@ -1,9 +1,13 @@
-"""What sites and the operator do alike: submit an input to each slot, and collect its result."""
+"""What sites and the operator do alike: submit an input to each slot, and collect its result.
+
+What the parties no longer have comes from the others that hold it: an input from its author, and a
+member's output from its other recipient (`veilgrid.community.billing.bill_copies`).
+"""
 
 import logging
 from abc import abstractmethod
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -16,10 +20,13 @@ from veilgrid.billing.archive import changed_terms
 from veilgrid.billing.protocol import Proof
 from veilgrid.billing.statements import ISSUER, Bill
 from veilgrid.billing.totals import MeterSeries
+from veilgrid.community.billing.bill_copies import verified_output
 from veilgrid.community.billing.bill_messages import (
+    BillCopy,
     BillDelivery,
     BillIndex,
     BillInput,
+    BillInputRequest,
     BillJob,
     BillReceipt,
     BillRequest,
@@ -28,6 +35,7 @@ from veilgrid.community.billing.bill_messages import (
     Claims,
     InputBody,
     InputHeader,
+    SignedOutput,
     SlotBill,
     digest_of,
 )
@@ -42,7 +50,7 @@ from veilgrid.community.billing.slots import (
 )
 from veilgrid.community.log.records import Submit
 from veilgrid.community.process import Context
-from veilgrid.community.state import BILLS_COLLECTED, BILLS_SENT
+from veilgrid.community.state import BILL_COPIES, BILLS_COLLECTED, BILLS_SENT
 from veilgrid.errors import VeilgridError, invariant
 from veilgrid.machine import Effect, NodeId, Send
 from veilgrid.mpc.inputs.client import submit
@@ -71,6 +79,16 @@ class SentInput(msgspec.Struct, frozen=True):
     readings: bytes
 
 
+@dataclass
+class _Copy:
+    """What other recipients have sent of a result for which the parties were asked first."""
+
+    wanted_s: float
+    is_requested: bool = False
+    outputs: dict[str, SignedOutput] = field(default_factory=dict)
+    notes: dict[str, bytes] = field(default_factory=dict)
+
+
 def readings_digest(state: SlotState, readings: Mapping[str, MeterSeries]) -> bytes:
     """Return a digest that changes whenever a submitted number does."""
     terms = state.job.terms
@@ -88,6 +106,23 @@ def _check_note(job: BillJob, recipient: str, note: Note) -> None:
     )
 
 
+def _signed_output(
+    bill: SlotBill, member: str, by_party: Mapping[NodeId, BillDelivery]
+) -> SignedOutput | None:
+    """Return a member's output if some deliveries have all its seeds and enough signatures."""
+    job, output = bill.job, bill.outputs[member]
+    keys = zip(job.parties, job.terms.party_keys, strict=True)
+    by_key = {key.hex(): by_party[party] for party, key in keys if party in by_party}
+    seeds = output.matching_seeds([s for d in by_party.values() for s in d.seeds.get(member, ())])
+    if seeds is None:
+        return None
+    entry_signatures = {key: d.signatures.get(member, b"") for key, d in by_key.items()}
+    signatures = {key: d.output_signatures.get(member, b"") for key, d in by_key.items()}
+    proof = Proof(output.entry, entry_signatures, seeds)
+    signed = SignedOutput(job.accounts[member].node, output, proof, signatures)
+    return verified_output(bill.slot, job, member, signed)
+
+
 class BillingClient(BillingService):
     """Submits `_draft` to each open slot, and passes each result to `_store`, in their order."""
 
@@ -101,6 +136,7 @@ class BillingClient(BillingService):
         self._indexes: dict[NodeId, set[BillSlot]] = {}
         self._index_period = 0.0
         self._deliveries: dict[BillSlot, dict[NodeId, BillDelivery]] = {}
+        self._copies: dict[BillSlot, _Copy] = {}
         self._refetched: set[BillSlot] = set()
         self._tried_s: dict[object, float] = {}
         self.problems: dict[str, str] = {}
@@ -140,6 +176,7 @@ class BillingClient(BillingService):
             self._deliveries.setdefault(slot, {})
             if self._is_due(slot) and not self._collect(slot):
                 effects += [Send(party, BillRequest(slot)) for party in self.directory.parties]
+                effects += self._request_copies(slot, now_s)
         awaited = [self._is_awaited(period, own, now_s) for period, own in periods]
         if any(awaited) and self._is_due("sync", _RARELY):
             self.context.log.sync()
@@ -155,8 +192,11 @@ class BillingClient(BillingService):
     def on_message(self, sender: NodeId, message: Any) -> list[Effect]:
         """Handle a message of billing."""
         if sender not in self.directory.parties:
-            return []
+            return self._on_recipients_message(sender, message)
         match message:
+            case BillInputRequest(slot, self.me):
+                sent = self.context.state.load(BILLS_SENT, SentInput, slot.key)
+                return [Send(sender, sent.input)] if sent else []
             case BillReceipt(slot, signature) if slot in self._receipts:
                 self._on_receipt(sender, slot, signature)
             case BillIndex(slots) if sender not in self._indexes:
@@ -164,10 +204,75 @@ class BillingClient(BillingService):
                 return self.advance()
             case BillDelivery(bill) if bill.slot in self._deliveries:
                 self._deliveries[bill.slot][sender] = message
-                known = set(self._deliveries)
-                if self._collect(bill.slot) or known != self._deliveries.keys():
-                    return self.advance()
+                return self._collect_and_advance(bill.slot)
         return []
+
+    def _on_recipients_message(self, sender: NodeId, message: Any) -> list[Effect]:
+        """Exchange copies between the operator and a site process."""
+        if self.directory.operator not in (sender, self.me):
+            return []
+        match message:
+            case BillRequest(BillSlot() as slot) if slot in self.collected:
+                return self._send_copy(slot, sender)
+            case BillCopy(slot, outputs, notes) if slot in self._copies:
+                copy, state = self._copies[slot], self.slot_state(slot)
+                if state is None or not copy.is_requested:
+                    return []
+                for member in outputs.keys() & self.members_without_copy(state):
+                    if signed := verified_output(slot, state.job, member, outputs[member]):
+                        copy.outputs[member] = signed
+                if sender == self.directory.operator:
+                    copy.notes = notes
+                return self._collect_and_advance(slot)
+        return []
+
+    def _collect_and_advance(self, slot: BillSlot) -> list[Effect]:
+        known = set(self._deliveries)
+        return self.advance() if self._collect(slot) or known != self._deliveries.keys() else []
+
+    def sent_input(self, header: InputHeader | None) -> SentInput | None:
+        """Return the input of this process with a header, unless its stored copy is lost."""
+        if header is None:
+            return None
+        sent = self.context.state.load(BILLS_SENT, SentInput, header.slot.key)
+        return sent if sent is not None and sent.input.header == header else None
+
+    def members_without_copy(self, state: SlotState) -> list[str]:
+        """Return the members for whose output this process waits since the parties have failed."""
+        copy, job = self._copies.get(state.slot), state.job
+        if copy is None or not copy.is_requested:
+            return []
+        members = job.accounts if self.me == self.directory.operator else job.members_of(self.me)
+        return [member for member in members if member not in copy.outputs]
+
+    def _request_copies(self, slot: BillSlot, now_s: float) -> list[Effect]:
+        """Ask the other recipients of a result that the parties have not delivered for a while."""
+        copy, state = self._copies.setdefault(slot, _Copy(now_s)), self.slot_state(slot)
+        if state is None or not state.is_billed:
+            return []
+        is_overdue = now_s >= copy.wanted_s + _RARELY * self.patience_s
+        if not (is_overdue and self._is_due(("copy", slot), _RARELY)):
+            return []
+        copy.is_requested = True
+        nodes = [state.job.accounts[member].node for member in self.members_without_copy(state)]
+        holders = (self.directory.operator if node == self.me else NodeId(node) for node in nodes)
+        return [Send(holder, BillRequest(slot)) for holder in dict.fromkeys(holders)]
+
+    def _send_copy(self, slot: BillSlot, node: NodeId) -> list[Effect]:
+        state = self.slot_state(slot)
+        if state is None or not self._is_due(("send copy", slot, node)):
+            return []
+        stored = self.context.state.load(BILL_COPIES, dict[str, SignedOutput], slot.key) or {}
+        is_operator = node == self.directory.operator
+        outputs = {name: own for name, own in stored.items() if is_operator or own.node == node}
+        copy = BillCopy(slot, outputs, self._sent_notes(state, node))
+        return [Send(node, copy)] if outputs else []
+
+    def _sent_notes(self, state: SlotState, node: str) -> dict[str, bytes]:
+        """Return the note for a process in this one's input; only the operator's has any."""
+        sent = self.sent_input(state.headers.get(self.me))
+        notes = sent.input.body.notes if sent else {}
+        return {node: notes[node]} if node in notes else {}
 
     def _is_awaited(self, period: Period, states: list[SlotState], now_s: float) -> bool:
         """Return whether the log should have news of a period soon; otherwise wake when it will."""
@@ -284,7 +389,7 @@ class BillingClient(BillingService):
 
     def _collect(self, slot: BillSlot) -> bool:
         """Store a result if the deliveries prove it; return whether it has been stored."""
-        collected = next(self._proven(slot), None)
+        collected = self._delivered(slot) or self._copied(slot)
         if collected is None:
             return False
         terms, previous = collected.bill.job.terms, collected.bill.previous
@@ -305,6 +410,7 @@ class BillingClient(BillingService):
                 self._deliveries.setdefault(previous, {})
                 self.wake_at(self.context.clock() + self.patience_s)
                 return False
+            self.context.state.save(BILL_COPIES, collected.outputs, slot.key)
             if is_writable:
                 self._store(collected, closed)
             self.context.state.save(BILLS_COLLECTED, sorted({*self.collected, slot}))
@@ -315,37 +421,35 @@ class BillingClient(BillingService):
         self.problems.pop(slot.label, None)
         self.collected.add(slot)
         del self._deliveries[slot]
+        self._copies.pop(slot, None)
         for later in self._deliveries:
             if later.label == slot.label:
                 self._tried_s.pop(later, None)
         self.wake_at(self.context.clock())
         return True
 
-    def _proven(self, slot: BillSlot) -> Iterator[CollectedBill]:
-        """Yield the result that more parties deliver than may be corrupt, if it can be opened."""
+    def _delivered(self, slot: BillSlot) -> CollectedBill | None:
+        """Return the result that more parties deliver than may be corrupt, if it can be opened."""
         deliveries = self._deliveries[slot]
         for bill in [delivery.bill for delivery in deliveries.values()]:
             agreeing = {party: d for party, d in deliveries.items() if d.bill == bill}
             if len(agreeing) > self.directory.degree:
-                proofs = {name: self._proof(bill, name, agreeing) for name in bill.outputs}
-                if all(proofs.values()):
-                    valid = {name: proof for name, proof in proofs.items() if proof}
-                    yield CollectedBill(bill, valid, self._open_note(bill))
-                return
+                outputs = {name: _signed_output(bill, name, agreeing) for name in bill.outputs}
+                valid = {name: signed for name, signed in outputs.items() if signed}
+                if len(valid) == len(outputs):
+                    return CollectedBill(bill, valid, self._open_note(bill))
+                break
+        return None
 
-    def _proof(
-        self, bill: SlotBill, member: str, by_party: dict[NodeId, BillDelivery]
-    ) -> Proof | None:
-        output, signatures = bill.outputs[member], {}
-        for party, key in zip(bill.job.parties, bill.job.terms.party_keys, strict=True):
-            signature = by_party[party].signatures.get(member, b"") if party in by_party else b""
-            if verify(key, protocol.DOMAIN, msgspec.msgpack.encode(output.entry), signature):
-                signatures[key.hex()] = signature
-        seeds = output.matching_seeds(
-            [s for d in by_party.values() for s in d.seeds.get(member, ())]
-        )
-        is_complete = seeds is not None and len(signatures) > bill.job.degree
-        return Proof(output.entry, signatures, seeds or b"") if is_complete else None
+    def _copied(self, slot: BillSlot) -> CollectedBill | None:
+        """Return the result if the other recipients have sent all of this process's part."""
+        copy, state = self._copies.get(slot), self.slot_state(slot)
+        if copy is None or state is None or not copy.outputs or self.members_without_copy(state):
+            return None
+        notes = copy.notes or self._sent_notes(state, self.me)
+        bill = state.make_result({name: own.output for name, own in copy.outputs.items()}, notes)
+        is_note_lost = state.job.operator in state.headers and not notes
+        return CollectedBill(bill, copy.outputs, self._open_note(bill), is_note_lost)
 
     def _open_note(self, bill: SlotBill) -> Note:
         """Return the operator's note; an empty one if it is absent, invalid or for an old key."""

@@ -7,6 +7,7 @@ import msgspec
 
 from veilgrid import mpc
 from veilgrid.billing.held import HeldOutput
+from veilgrid.billing.protocol import Proof
 from veilgrid.billing.terms import BillingTerms, Connection
 from veilgrid.errors import Finding
 from veilgrid.machine import NodeId
@@ -119,9 +120,11 @@ class Claims(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         The members whose readings it contains.
     spare
         Those of them for which the operator's readings count only if their site has none.
-    earlier_count, earlier_estimates, is_changed
-        For a period that was closed before the log began: the number of its bills, the members
-        that the last one estimated, and whether these readings differ from the billed ones.
+    earlier_count, earlier_estimates
+        For a period that was closed before the log began: the number of its bills, and the members
+        that the last one estimated.
+    is_changed
+        Whether these readings differ from the billed ones.
     """
 
     members: tuple[str, ...] = ()
@@ -204,7 +207,7 @@ class SlotBill(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class BillRequest(msgspec.Struct, frozen=True, tag=True):
-    """A request for the result of a slot; without a slot, for a `BillIndex`."""
+    """A request for a slot's result, or for a `BillCopy`; without a slot, for a `BillIndex`."""
 
     slot: BillSlot | None = None
 
@@ -216,11 +219,32 @@ class BillIndex(msgspec.Struct, frozen=True, tag=True):
 
 
 class BillDelivery(msgspec.Struct, frozen=True, tag=True):
-    """A recipient's part of a result, with the party's signature and seeds for each member."""
+    """A recipient's part of a result, with the party's signatures and seeds for each member.
+
+    ``signatures`` go into the statements, and ``output_signatures`` into a `SignedOutput`.
+    """
 
     bill: SlotBill
     signatures: dict[str, bytes]
     seeds: dict[str, list[bytes]]
+    output_signatures: dict[str, bytes] = {}
+
+
+class SignedOutput(msgspec.Struct, frozen=True):
+    """The output of a member of the process ``node``, and the parties' signatures by key."""
+
+    node: str
+    output: HeldOutput
+    proof: Proof
+    signatures: dict[str, bytes]
+
+
+class BillCopy(msgspec.Struct, frozen=True, tag=True):
+    """Outputs by member and notes by recipient, from a process that has collected a result."""
+
+    slot: BillSlot
+    outputs: dict[str, SignedOutput]
+    notes: dict[str, bytes]
 
 
 class BillRound(msgspec.Struct, frozen=True, tag=True):
@@ -232,7 +256,14 @@ class BillRound(msgspec.Struct, frozen=True, tag=True):
 
 
 BillingMessage = (
-    BillInput | BillReceipt | BillInputRequest | BillRequest | BillIndex | BillDelivery | BillRound
+    BillInput
+    | BillReceipt
+    | BillInputRequest
+    | BillRequest
+    | BillIndex
+    | BillDelivery
+    | BillCopy
+    | BillRound
 )
 
 

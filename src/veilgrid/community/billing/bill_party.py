@@ -6,6 +6,7 @@ attempt, and a party hands out seeds only for that one.
 
 import hashlib
 import logging
+from collections import Counter
 from collections.abc import Iterator, Set
 from functools import partial
 from typing import Any, Final
@@ -15,6 +16,7 @@ from msgspec.structs import replace
 
 from veilgrid.billing import protocol
 from veilgrid.billing.held import compute_held
+from veilgrid.community.billing.bill_copies import OUTPUT_DOMAIN, output_digest
 from veilgrid.community.billing.bill_messages import (
     BillDelivery,
     BillIndex,
@@ -31,6 +33,7 @@ from veilgrid.community.billing.bill_messages import (
 )
 from veilgrid.community.billing.periods import Period, make_bill_job
 from veilgrid.community.billing.slots import (
+    LAPSED,
     NO_RESULT,
     OFFLINE_WAIT_S,
     RECEIPT_DOMAIN,
@@ -47,7 +50,7 @@ from veilgrid.community.process import Context
 from veilgrid.community.runner import Computation, Prepared, SlotRunner
 from veilgrid.community.state import BILL_ATTEMPTS, BILL_INPUTS, BILL_RESULTS, StateError
 from veilgrid.disclosures import OPENED_BY
-from veilgrid.errors import Finding, RunAborted, VeilgridError
+from veilgrid.errors import RunAborted, VeilgridError
 from veilgrid.machine import Computed, Effect, NodeId, Send, TimerFired
 from veilgrid.mpc import Engine, EnrolledClient, Mailbox, MpcCoroutine, Submission
 from veilgrid.mpc.prss import Members
@@ -55,11 +58,10 @@ from veilgrid.signature import derive_decryption_key
 
 _ATTEMPT_PATIENCES: Final = 5
 """An attempt begins after every so many times ``patience_s``, until the slot has a result."""
+_LAPSE_S: Final = OFFLINE_WAIT_S
+"""A closed slot lapses once all parties have been connected for this long without a result."""
 _NOTE_BYTES: Final = 4096
 _NOTE_BYTES_PER_READING: Final = 64
-_VOID_SUPPLY: Final = Finding(
-    "the operator", "has sent invalid readings, so its files do not replace the members' own"
-)
 _log = logging.getLogger("veilgrid.node")
 
 
@@ -79,6 +81,8 @@ class PartyBilling(BillingService):
             self.me, context.signer, context.randomness, context.clock, BillSlot, BillRound
         )
         self._inputs: dict[BillSlot, dict[str, BillInput | None]] = {}
+        self._last_attempts: dict[BillSlot, int] = {}
+        self._full_attempts = Counter[BillSlot]()
         self._opened_s: dict[BillSlot, float] = {}
         self._unclaimed_s: dict[BillSlot, dict[str, float]] = {}
         self._offline_s: dict[BillSlot, dict[str, float]] = {}
@@ -108,6 +112,8 @@ class PartyBilling(BillingService):
                 problems.append(f"the period from {period.label}: {error}")
         for slot in self._inputs.keys() - running:
             del self._inputs[slot]
+            self._last_attempts.pop(slot, None)
+            self._full_attempts.pop(slot, None)
             self._runner.close(slot)
         self.status.set_failure("bills", "; ".join(problems))
         return effects
@@ -119,7 +125,7 @@ class PartyBilling(BillingService):
             case BillInput() if is_party:
                 return self._on_passed_input(message)
             case BillInput():
-                return self._on_input(sender, message)
+                return self._on_input(sender, message) or self._on_passed_input(message)
             case BillInputRequest(slot, node) if is_party:
                 stored = self._load_input(slot, node)
                 return [Send(sender, stored)] if stored else []
@@ -251,11 +257,31 @@ class PartyBilling(BillingService):
             on_abort=partial(_log.warning, "an attempt at the bill from %s failed: %s", slot.label),
         )
         self.wake_at(computation.next_window_s(now_s))
-        if lacking := [state.headers[node] for node, stored in inputs.items() if stored is None]:
-            others = [party for party in self.directory.parties if party != self.me]
-            return [Send(p, BillInputRequest(h.slot, h.node)) for h in lacking for p in others]
-        self._runner.open(slot, computation)
-        return self._runner.advance(slot)
+        lacking = [state.headers[node] for node, stored in inputs.items() if stored is None]
+        effects: list[Effect] = []
+        if self._last_attempts.get(slot) != (attempt := computation.attempt_at(now_s)):
+            self._last_attempts[slot] = attempt
+            self._count_attempt(slot, computation.window_s)
+            effects += [
+                Send(holder, BillInputRequest(header.slot, header.node))
+                for header in lacking
+                for holder in (*self.directory.parties, header.node)
+                if holder != self.me
+            ]
+        if not lacking:
+            self._runner.open(slot, computation)
+            effects += self._runner.advance(slot)
+        return effects
+
+    def _count_attempt(self, slot: BillSlot, window_s: float) -> None:
+        """Vote that a slot lapses after too many attempts at which no party was absent.
+
+        They are counted, so that neither an outage nor a jump of the clock ends a slot.
+        """
+        if set(self.directory.parties) <= {self.me, *self.context.connected()}:
+            self._full_attempts[slot] += 1
+        if self._full_attempts[slot] * window_s > _LAPSE_S:
+            self._vote(bill_topic(slot), LAPSED)
 
     def _release(self, slot: BillSlot, digest: bytes) -> list[Effect]:
         """Vote for a result. Its seeds stay here until the log has decided on it."""
@@ -315,15 +341,8 @@ class PartyBilling(BillingService):
         if not outputs:
             return Prepared(NO_RESULT, lock=None)
         members = [member.name for member in job.terms.members]
-        bill = SlotBill(
-            slot=state.slot,
-            previous=state.billed.slot if state.billed else None,
-            revision=state.revision,
-            job=replace(job, warnings=job.warnings + (_VOID_SUPPLY,) * state.is_supply_void),
-            outputs=dict(zip(members, outputs, strict=True)),
-            supplied=state.supplied,
-            notes=next((i.body.notes for i in inputs if i.header.node == job.operator), {}),
-        )
+        notes = next((i.body.notes for i in inputs if i.header.node == job.operator), {})
+        bill = state.make_result(dict(zip(members, outputs, strict=True)), notes)
         digest, held = digest_of(bill), _HeldBill(bill, dict(zip(members, seeds, strict=True)))
         return Prepared(digest, partial(self._store, held, digest))
 
@@ -379,6 +398,10 @@ class PartyBilling(BillingService):
             replace(bill, outputs=outputs, notes={node: bill.notes.get(node, b"")}),
             dict(zip(outputs, signed.signatures, strict=True)),
             {name: held.seeds[name] for name in members},
+            {
+                name: self.context.signer.sign(OUTPUT_DOMAIN, output_digest(slot, name, output))
+                for name, output in outputs.items()
+            },
         )
 
 

@@ -30,6 +30,7 @@ from veilgrid.billing.terms import BillingTerms
 from veilgrid.community.billing.bill_messages import (
     SLOT_COUNT,
     BillJob,
+    SignedOutput,
     SlotBill,
     SuppliedMeter,
 )
@@ -69,11 +70,20 @@ class Note(msgspec.Struct, frozen=True):
 
 
 class CollectedBill(NamedTuple):
-    """A recipient's part of a result, with the proof of each of its members."""
+    """A recipient's part of a result, with the signed output of each of its members.
+
+    ``is_note_lost`` marks a copy for which the operator no longer has its input.
+    """
 
     bill: SlotBill
-    proofs: dict[str, Proof]
+    outputs: dict[str, SignedOutput]
     note: Note
+    is_note_lost: bool = False
+
+    @property
+    def proofs(self) -> dict[str, Proof]:
+        """The proof of each member."""
+        return {member: signed.proof for member, signed in self.outputs.items()}
 
     def supplied_meters(self) -> dict[str, SuppliedMeter]:
         """Return those readings of the note that have been billed."""
@@ -102,8 +112,9 @@ class CollectedBill(NamedTuple):
         earlier = {s.member: s for s in closed[-1].statements} if closed else {}
         billed = last_totals(closed) if self.follows(closed) else self.note.earlier
         for row, member in enumerate(terms.members):
-            if (proof := self.proofs.get(member.name)) is None:
+            if member.name not in self.outputs:
                 continue
+            proof = self.outputs[member.name].proof
             old = earlier.get(member.name)
             corrects, previous_cents = billed.get(member.name, ("", 0))
             statement = make_statement(
@@ -129,7 +140,11 @@ class CollectedBill(NamedTuple):
         if not self.follows(closed):
             problem = "is not on this host, so the amount that the operator states is deducted"
             remarks.append(Finding("the previous statement", problem, "compare it with your copy"))
-        if not any(self.bill.notes.values()):
+        if self.is_note_lost:
+            problem = "is restored from a copy, without any readings of the operator's meter files"
+            advice = "it may have been invoiced already; lost meter files have to be added again"
+            remarks.append(Finding("this bill", problem, advice))
+        elif not any(self.bill.notes.values()):
             problem = "has sent no input to this bill, so no meter files of its host are used"
             remarks.append(Finding("the operator", problem, advice))
         return Bill(

@@ -6,11 +6,12 @@
 3. The parties close the slot. An input stays in force for later slots until its sender replaces it
    by one of all its billed members, so nobody can leave a member out of a correction or block one.
 4. If an input or a price has changed, the parties compute, and vote for the digest of one result.
+5. A slot that they cannot compute lapses, and the next one starts without inputs.
 """
 
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from datetime import date
 from functools import cached_property
@@ -19,6 +20,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from veilgrid.billing.held import HeldOutput
 from veilgrid.billing.protocol import GROUP_SIZE_MIN
 from veilgrid.community.billing.bill_messages import (
     SLOT_COUNT,
@@ -27,6 +29,7 @@ from veilgrid.community.billing.bill_messages import (
     BillSlot,
     CertifiedInput,
     InputHeader,
+    SlotBill,
     digest_of,
 )
 from veilgrid.community.billing.periods import Period, first_billed_day, recent_periods
@@ -35,18 +38,24 @@ from veilgrid.community.log.records import Topic
 from veilgrid.community.log.view import LogState
 from veilgrid.community.process import Context, Service
 from veilgrid.diagnostics import format_names
+from veilgrid.errors import Finding
 from veilgrid.machine import Effect, NodeId
 from veilgrid.signature import verify
 
 RECEIPT_DOMAIN: Final = "billing/1/receipt"
 NO_RESULT: Final = b""
 """The parties' vote if too few inputs are valid."""
+LAPSED: Final = b"lapsed"
+"""The parties' vote if they cannot compute a slot, for example because an input is gone."""
 SAME_TERMS: Final = b""
 """The parties' vote if a slot has the terms of the one before."""
 OFFLINE_WAIT_S: Final = 2 * 86_400
 """A correction stays open for at most this long while one of its `awaited_nodes` is offline."""
 _WINDOW_PATIENCES: Final = 60
 """A slot that may close takes inputs for this many times ``patience_s``."""
+_VOID_SUPPLY: Final = Finding(
+    "the operator", "has sent invalid readings, so its files do not replace the members' own"
+)
 
 
 def terms_topic(slot: BillSlot) -> Topic:
@@ -94,7 +103,7 @@ class SlotState:
     submitters
         The processes whose submission to this slot is in the log, valid or not.
     result
-        The digest of the result, or `NO_RESULT`; None while it is undecided.
+        The digest of the result, `NO_RESULT` or `LAPSED`; None while it is undecided.
     tried, billed
         The period's last earlier slot that was computed, and the last that has a result.
     may_predate_log
@@ -190,8 +199,30 @@ class SlotState:
         if self.tried is None:
             return not self.revision or any(h.claims.is_changed for h in self.sources.values())
         old, new = (replace(state.job.terms, party_keys=()) for state in (self.tried, self))
-        has_new_claims = self.claimants != self.tried.claimants
-        return old != new or self.sources != self.tried.sources or has_new_claims
+        return (
+            old != new
+            or self._credit_limits_kw != self.tried._credit_limits_kw
+            or self._has_other_inputs(self.tried.sources, self.sources)
+            or self._has_other_inputs(self.tried.claimants, self.claimants)
+        )
+
+    @property
+    def _credit_limits_kw(self) -> list[float | None]:
+        return [account.power_kw for account in self.job.accounts.values() if self.has_credits]
+
+    def _has_other_inputs(
+        self, tried: Mapping[str, InputHeader | None], present: Mapping[str, InputHeader | None]
+    ) -> bool:
+        """Compare inputs by member. A billed input that is only sent again is the same one."""
+
+        def is_same(old: InputHeader | None, new: InputHeader | None) -> bool:
+            if old is None or new is None or self.tried is not self.billed:
+                return old == new
+            return old == new or (old.node == new.node and not new.claims.is_changed)
+
+        return tried.keys() != present.keys() or not all(
+            is_same(tried[member], present[member]) for member in tried
+        )
 
     @property
     def is_complete(self) -> bool:
@@ -221,16 +252,31 @@ class SlotState:
     @property
     def is_billed(self) -> bool:
         """Whether the slot has a result with statements."""
-        return bool(self.result)
+        return self.result not in (None, NO_RESULT, LAPSED)
 
     @property
     def problem(self) -> str:
         """Why a finished slot has no result although one is needed; otherwise empty."""
         if self.result == NO_RESULT:
             return f"there is no result, as fewer than {GROUP_SIZE_MIN} members have valid readings"
+        if self.result == LAPSED:
+            return "the last slot has lapsed, because the parties could not compute it"
         if self.result is None and self.lost and self.is_changed:
             return f"the correction lacks the billed readings of {format_names(self.lost)}"
         return ""
+
+    def make_result(self, outputs: dict[str, HeldOutput], notes: dict[str, bytes]) -> SlotBill:
+        """Return the slot's result with some members' outputs and some of the operator's notes."""
+        warnings = self.job.warnings + (_VOID_SUPPLY,) * self.is_supply_void
+        return SlotBill(
+            slot=self.slot,
+            previous=self.billed.slot if self.billed else None,
+            revision=self.revision,
+            job=replace(self.job, warnings=warnings),
+            outputs=outputs,
+            supplied=self.supplied,
+            notes=notes,
+        )
 
     def awaited_nodes(self) -> set[str]:
         """Return the processes for which a correction waits if they are offline."""
@@ -269,7 +315,7 @@ def read_slots(log: LogState, period: Period) -> list[SlotState]:
             submitters=frozenset(topic.submissions),
             is_closed=topic.is_closed,
             result=log.decided(topic.topic),
-            tried=last and (last if last.result is not None else last.tried),
+            tried=last and (last.tried if last.result in (None, LAPSED) else last),
             billed=billed,
             is_supply_void=bool(last and last.voids_supply),
             may_predate_log=str(period.end) <= log.founded_day,
@@ -282,9 +328,11 @@ def _readable_headers(earlier: list[SlotState], job: BillJob) -> dict[str, Input
     """Return the inputs in force that the parties of a slot can still read.
 
     An input is shared among the parties of its own slot, and it takes t + 1 of them to use it. The
-    senders of the other inputs submit them again.
+    senders of the other inputs submit them again, as all do after a slot that has lapsed.
     """
-    if not earlier or len(earlier[-1].job.parties) != len(job.parties):
+    if not earlier or earlier[-1].result == LAPSED:
+        return {}
+    if len(earlier[-1].job.parties) != len(job.parties):
         return {}
     keys = set(job.terms.party_keys)
     return {

@@ -12,18 +12,12 @@ from msgspec.structs import replace
 from veilgrid.billing.statements import Bill, Statement
 from veilgrid.billing.totals import MeterSeries, flexibility_wh
 from veilgrid.billing.verification import check_readings
-from veilgrid.community.billing.bill_client import (
-    BillingClient,
-    Draft,
-    SentInput,
-    readings_digest,
-)
+from veilgrid.community.billing.bill_client import BillingClient, Draft, readings_digest
 from veilgrid.community.billing.bill_messages import SLOT_COUNT, BillJob, BillSlot, Claims
 from veilgrid.community.billing.bills import READINGS_SUFFIX, BillStore, CollectedBill
 from veilgrid.community.billing.slots import SlotState
 from veilgrid.community.billing.supplied import energies_kwh, supplied_series
 from veilgrid.community.process import Context
-from veilgrid.community.state import BILLS_SENT
 from veilgrid.errors import Finding
 from veilgrid.home.services.site_readings import (
     bare_claims,
@@ -98,7 +92,8 @@ class SiteBilling(BillingClient):
         readings |= self._credits_without_readings(state, members)
         if has_more_gaps or not readings:
             return members, readings, _Readings.UNUSABLE
-        if (sent := self._input_in_force(state)) is not None:
+        billed_header = state.billed.headers.get(self.me) if state.billed else None
+        if (sent := self.sent_input(state.headers.get(self.me, billed_header))) is not None:
             is_new = sent.readings != readings_digest(state, readings)
         else:
             is_new = not closed or any(_differences(job, s, readings) for s in billed)
@@ -128,13 +123,6 @@ class SiteBilling(BillingClient):
             if others.isdisjoint(state.supplied) and not self._has_waited(state):
                 return {}
         return bare_claims(self.context.settings, state.job, others)
-
-    def _input_in_force(self, state: SlotState) -> SentInput | None:
-        """Return this process's input of an earlier slot, unless its stored copy is lost."""
-        if (header := state.headers.get(self.me)) is None:
-            return None
-        sent = self.context.state.load(BILLS_SENT, SentInput, header.slot.key)
-        return sent if sent is not None and sent.input.header == header else None
 
     def _has_waited(self, state: SlotState) -> bool:
         """Return whether to spend the slot's one input on a claim that only later files can use.
