@@ -27,6 +27,7 @@ def test_without_limits_the_community_clears_where_its_curve_crosses_zero() -> N
     assert clearing_position(curve) == 5.25
     assert clearing_position(curve + 9) == BUY_POSITION
     assert clearing_position(curve - 99) == SELL_POSITION
+    assert clearing_position(0 * curve) == SELL_POSITION  # It goes as far as the balance holds.
 
 
 def test_the_position_is_the_furthest_one_within_the_bound() -> None:
