@@ -155,7 +155,7 @@ def with_bulletins(site: Settings, days: list[date]) -> Directory:
 
 def job_before_the_log(site: Settings, days: list[date]) -> BillJob:
     """Return the terms of October for a log that was founded in November."""
-    operator = read_settings(site.state_folder.parents[1] / "nodes" / "operator.toml")
+    operator = read_settings(site.path.with_name("operator.toml"))
     log = LocalLog(site.deployment, lambda: 1794000000.0, installed_files(operator))
     period = Period(DAY.replace(day=1), days[-1] + timedelta(1), site.deployment)
     return make_bill_job(log.state, with_bulletins(site, days), period)
