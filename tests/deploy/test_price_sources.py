@@ -101,3 +101,12 @@ def test_a_source_with_vat_is_either_rejected_or_made_net(path, is_public, decla
     else:
         with pytest.raises(InputError, match="includes_vat_percent"):
             check_vat(config, 25.0)
+
+
+def test_the_accounts_are_told_of_a_source_that_does_not_state_its_vat(tmp_path: Path) -> None:
+    path = tmp_path / "inputs.toml"
+    assert sources.undeclared_vat(path, 19.0) == ()
+    path.write_text('[buy]\nsource = "http://evcc.local/api/tariff/grid"\npublic = true\n')
+    (warning,) = sources.undeclared_vat(path, 19.0)
+    assert "which bills would add again" in str(warning)
+    assert "evcc.local" not in str(warning)
