@@ -9,6 +9,7 @@ import logging
 import math
 from datetime import datetime, timedelta
 from pathlib import Path
+from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
 from msgspec.structs import replace
@@ -24,7 +25,6 @@ from veilgrid.community.billing.bill_client import BillingClient, Draft
 from veilgrid.community.billing.bill_messages import BillJob, Claims
 from veilgrid.community.billing.bill_status import RunState, RunStatus
 from veilgrid.community.billing.bills import (
-    FINAL_ADVICE,
     BillStore,
     CollectedBill,
     Note,
@@ -40,10 +40,19 @@ from veilgrid.community.process import Context
 from veilgrid.community.settings import parties_needed
 from veilgrid.community.state import BILLING_STATUS, BILLS_COLLECTED, PERIOD_RECORDS, StateError
 from veilgrid.errors import InputError, VeilgridError
+from veilgrid.i18n.notices import Notice, make_notice
 from veilgrid.machine import Effect
 from veilgrid.tables.reader import Diagnostics, format_names
 
 _log = logging.getLogger("veilgrid.node")
+
+
+class _Progress(NamedTuple):
+    """The state of a period, and what it waits for or what is wrong, as in `RunStatus`."""
+
+    state: RunState
+    detail: str = ""
+    notices: tuple[Notice | str, ...] = ()
 
 
 class OperatorBilling(BillingClient):
@@ -181,10 +190,10 @@ class OperatorBilling(BillingClient):
             first_day=label, last_day=last_day, state="waiting"
         )
         try:
-            state, detail = self._progress(period, states)
+            state, detail, notices = self._progress(period, states)
             status = self._reconcile(status, states[-1].job) if states else status
         except (VeilgridError, OSError) as error:
-            state, detail = "failed", str(error)
+            state, detail, notices = _Progress("failed", str(error))
         is_running = state == status.state == "running"
         is_stuck = is_running and self.context.clock() > status.since_s + 3 * self.window_s
         stuck = f"the slot of the period from {label} has no result yet; see the parties' logs"
@@ -194,20 +203,21 @@ class OperatorBilling(BillingClient):
         self.status.set_warning(f"billing_{label}", detail if state == "closed" else "")
         if (state, detail) == (status.state, status.detail):
             return status
-        return replace(status, state=state, detail=detail, since_s=self.context.clock())
+        return replace(
+            status, state=state, detail=detail, notices=notices, since_s=self.context.clock()
+        )
 
-    def _progress(self, period: Period, states: list[SlotState]) -> tuple[RunState, str]:
-        """Return the state of a period, and a sentence on what it waits for or what is wrong."""
+    def _progress(self, period: Period, states: list[SlotState]) -> _Progress:
         if problem := self.problems.get(period.label):
-            return "failed", problem
+            return _Progress("failed", problem)
         last, due_s = states[-1] if states else None, period.due_s(len(states))
         if last is not None and not last.is_closed:
             if not (absent := _absent_members(last)):
-                return "running", ""
+                return _Progress("running")
             when = "shortly" if last.may_close else "once three members have submitted theirs"
             when = "within two days" if last.slot.index else when
             is_stuck = self.context.clock() > period.due_s(0) + self.window_s and not last.may_close
-            return (
+            return _Progress(
                 "failed" if is_stuck else "waiting",
                 f"The readings of {format_names(absent)} are missing. They are estimated {when}.",
             )
@@ -217,45 +227,65 @@ class OperatorBilling(BillingClient):
             if len(self.directory.parties) - len(absent) < parties_needed(
                 self.context.settings.deployment
             ):
-                return "waiting", f"Too few parties are connected; missing: {format_names(absent)}."
+                notice = make_notice(
+                    "bill_few_parties",
+                    "Too few parties are connected; missing: {names}.",
+                    names=format_names(absent),
+                )
+                return _Progress("waiting", str(notice), (notice,))
             if last is None:  # If this fails, it does for the parties too.
                 make_bill_job(self.context.log.state, self.directory, period)
-            return "running", ""
-        if math.isinf(due_s):
-            outlook = FINAL_ADVICE.capitalize()
-        else:
-            due = datetime.fromtimestamp(due_s, ZoneInfo(period.deployment.zone))
-            noun = "next correction" if states else "bill"
-            outlook = f"The {noun} is due on {due.day} {due:%B at %H:%M}"
+            return _Progress("running")
+        outlook = _outlook(period, due_s, is_correction=bool(states))
         if last is None:
-            return "waiting", f"{outlook}."
+            return _Progress("waiting", str(outlook), (outlook,))
         billed = last if last.is_billed else last.billed
         if billed is not None and billed.slot not in self.collected:
             return self._collecting(states)
-        cause = "; ".join(self._shortcomings(last, billed))
-        detail = f"{cause[0].upper()}{cause[1:]}. {outlook}." if cause else ""
-        return "closed" if billed or last.revision else "failed", detail
+        state: RunState = "closed" if billed or last.revision else "failed"
+        if not (causes := self._shortcomings(last, billed)):
+            return _Progress(state)
+        cause = "; ".join(map(str, causes))
+        return _Progress(state, f"{cause[0].upper()}{cause[1:]}. {outlook}", (*causes, outlook))
 
-    def _collecting(self, states: list[SlotState]) -> tuple[RunState, str]:
+    def _collecting(self, states: list[SlotState]) -> _Progress:
         """Return the state of a period whose result is not in the archive yet."""
         if not (absent := {m for state in states for m in self.members_without_copy(state)}):
-            return "running", ""
-        return (
-            "failed",
-            "The parties do not deliver the bill. It still lacks the statements of "
-            f"{format_names(sorted(absent))}, which their processes send if they have them; "
-            "otherwise `veilgrid bill` has to bill the period.",
+            return _Progress("running")
+        notice = make_notice(
+            "bill_not_delivered",
+            "The parties do not deliver the bill. It still lacks the statements of {names}, which "
+            "their processes send if they have them; otherwise `veilgrid bill` has to bill the "
+            "period.",
+            names=format_names(sorted(absent)),
         )
+        return _Progress("failed", str(notice), (notice,))
 
-    def _shortcomings(self, last: SlotState, billed: SlotState | None) -> list[str]:
+    def _shortcomings(self, last: SlotState, billed: SlotState | None) -> list[Notice | str]:
         """Return what a period's latest bill lacks, or why it has none."""
-        causes = [last.problem] if last.problem else []
+        causes: list[Notice | str] = [last.problem] if last.problem else []
         if (supply := self._supplies.of(last.slot.label, last.job)) and supply.is_changed:
-            causes.append("the meter files have readings that are not billed yet")
+            causes.append(
+                make_notice(
+                    "bill_new_readings", "the meter files have readings that are not billed yet"
+                )
+            )
         if billed is not None and (absent := _absent_members(billed)):
-            causes.append(f"the readings of {format_names(absent)} are estimated")
+            causes.append(
+                make_notice(
+                    "bill_estimated",
+                    "the readings of {names} are estimated",
+                    names=format_names(absent),
+                )
+            )
         if billed is not None and (absent := [m for m, h in billed.claimants.items() if not h]):
-            causes.append(f"the sites of {format_names(absent)} have not stated their credits")
+            causes.append(
+                make_notice(
+                    "bill_no_credits",
+                    "the sites of {names} have not stated their credits",
+                    names=format_names(absent),
+                )
+            )
         return causes
 
     def _reconcile(self, status: RunStatus, job: BillJob) -> RunStatus:
@@ -277,6 +307,26 @@ class OperatorBilling(BillingClient):
             str(diagnostics.warnings[0]) if diagnostics.warnings and not reconciliation else ""
         )
         return replace(status, substation_difference_kwh=difference_kwh, substation_problem=problem)
+
+
+def _outlook(period: Period, due_s: float, *, is_correction: bool) -> Notice:
+    """Return when the next run of a period is due."""
+    if math.isinf(due_s):
+        return make_notice(
+            "bill_final", "No further correction is computed; only `veilgrid bill` can issue one."
+        )
+    due = datetime.fromtimestamp(due_s, ZoneInfo(period.deployment.zone))
+    day, time = str(due.date()), f"{due:%H:%M}"
+    if is_correction:
+        return make_notice(
+            "correction_due",
+            "The next correction is due on {day:day_month} at {time}.",
+            day=day,
+            time=time,
+        )
+    return make_notice(
+        "bill_due", "The bill is due on {day:day_month} at {time}.", day=day, time=time
+    )
 
 
 def _absent_members(state: SlotState) -> list[str]:
