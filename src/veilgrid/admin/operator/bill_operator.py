@@ -37,9 +37,10 @@ from veilgrid.community.billing.supplied import supplied_series
 from veilgrid.community.deployment_file import METER_FILES_FOLDER
 from veilgrid.community.log.records import is_run_by_operator
 from veilgrid.community.process import Context
-from veilgrid.community.settings import parties_needed
+from veilgrid.community.settings import INPUTS_FILE, parties_needed
 from veilgrid.community.state import BILLING_STATUS, BILLS_COLLECTED, PERIOD_RECORDS, StateError
 from veilgrid.errors import InputError, VeilgridError
+from veilgrid.feeds.sources import undeclared_vat
 from veilgrid.i18n.notices import Notice, make_notice
 from veilgrid.machine import Effect
 from veilgrid.tables.reader import Diagnostics, format_names
@@ -176,6 +177,9 @@ class OperatorBilling(BillingClient):
             remarks = (*collected.note.warnings, *diagnostics.warnings, *bill.remarks)
             remarks += tuple(unconfirmed_feed_in(bill, collected.bill.supplied))
             remarks += tuple(substation_warnings(reconciliation))
+            settings = self.context.settings
+            inputs_path = settings.deployment_path.with_name(INPUTS_FILE)
+            remarks += undeclared_vat(inputs_path, settings.deployment.vat_percent)
             bill = dataclasses.replace(bill, reconciliation=reconciliation, remarks=remarks)
             self.archive.add(bill, collected.supplied_meters(), is_whole=True)
             for warning in remarks:
