@@ -13,16 +13,18 @@ _DATE: Final = (
     r"|(?P<first>\d\d?)(?P<mark>[-/.])(?P<second>\d\d?)(?P=mark)(?P<year3>\d{4}|\d\d)"
 )
 _CLOCK: Final = (
-    r"(?P<hour>\d\d?)[:.h]?(?P<minute>\d\d)(?:[:.]?(?P<seconds>\d\d)(?:[.,]\d+)?)?"
+    r"(?P<hour>\d\d?)(?:[:.h]?(?P<minute>\d\d)(?:[:.]?(?P<seconds>\d\d)(?:[.,]\d+)?)?)?"
     r"(?:\s*(?P<half>[ap])\.?m\.?)?(?:\s*(?:Uhr|h))?"
 )
 _OFFSETS: Final = {
     **{"Z": 0, "UTC": 0, "GMT": 0, "WET": 0, "WEST": 1, "BST": 1, "MEZ": 1, "CET": 1},
     **{"MESZ": 2, "CEST": 2, "EET": 2, "EEST": 3, "EDT": -4, "EST": -5, "PDT": -7, "PST": -8},
+    **{"CDT": -5, "MDT": -6, "MST": -7, "AEST": 10, "AEDT": 11, "NZST": 12, "NZDT": 13},
 }
 _OFFSET: Final = rf"(?:[A-Z]{{3,4}}(?=[+-]))?(?P<zone>{'|'.join(_OFFSETS)}|[+-]\d\d(?::?\d\d)?)"
 _TIME: Final = re.compile(
-    rf"(?:[^\W\d]{{2,}}\.?,?\s+)?(?:{_DATE})(?:\s*[T,\s]\s*{_CLOCK}(?:\s*\(?{_OFFSET}\)?)?)?",
+    rf"(?:[^\W\d]{{2,}}\.?,?\s+)?(?:{_DATE})"
+    rf"(?:(?:\s*[T,:_\s]\s*|(?<=\d{{8}})(?=\d{{4}})){_CLOCK}(?:\s*\(?{_OFFSET}\)?)?)?",
     re.IGNORECASE,
 )
 _TIME_OF_DAY: Final = re.compile(rf"{_CLOCK}(?:\s*\(?{_OFFSET}\)?)?", re.IGNORECASE)
@@ -46,8 +48,8 @@ _DAY_AND_NAME: Final = re.compile(
     r"(\d\d?)(?:\.|st|nd|rd|th)?[ /-]*([^\W\d]{3,9})\.?[ ,/-]*(\d{4}|\d\d)\b"
 )
 _NAME_AND_DAY: Final = re.compile(r"\b([^\W\d]{3,9})\.? (\d\d?)(?:st|nd|rd|th)?,? (\d{4})\b")
-_ZONE_NAME: Final = re.compile(r"(?<=[+-]\d{4}) \([^()]*\)$")
-"""The name that JavaScript writes after an offset."""
+_ZONE_NAME: Final = re.compile(r"(?<=[+-]\d{4}) (\([^()]*\)|[A-Z]{3,4})$|\[\w+/\w+\]$")
+"""The name that JavaScript, Go and Java write after an offset."""
 _SERIAL_DATE: Final = re.compile(r"[34]\d{4}([.,]\d+)?")
 """Spreadsheet serial dates of the years 1982 to 2036."""
 _UNIX_TIME: Final = re.compile(r"1\d{9}(\d{3})?")

@@ -122,6 +122,7 @@ class TableReader:
         self._grid, self._settings, self._context = grid, settings, context
         self._file_unit, self._diagnostics = file_unit, context.diagnostics
         self._cells, self._lines = grid.columns, grid.lines
+        self._first_fault = len(context.faults)
         self._columns = Columns(grid, settings, context)
         self._times = self._columns.times
         self._numbers: list[Numbers] = []
@@ -159,6 +160,8 @@ class TableReader:
             for position, (values, units) in scaled.items():
                 candidates.append(self._candidate(position, group, axis, values, units))
         chosen = self._choose(candidates)
+        self._report_unread(candidates, chosen)
+        self._settle_invalid_rows()
         if self._count_up_together(chosen):
             kind = registers.RegisterKind("rising", 0, "")
             chosen = [replace(own, register=kind) for own in chosen]
@@ -169,12 +172,43 @@ class TableReader:
             if own.register and own.register.kind == "daily"
         )
         has_registers = any(own.is_register for own in chosen)
+        if self._times.is_edge_open and not has_registers:
+            problem = "begins one interval after midnight, so its times may be starts or ends"
+            where = self._times.location()
+            error = self._settings.unclear(grid.file, where, problem, times="end")
+            self._diagnostics.errors.append(error)
         return [
             self._from_register(own, includes_own_row=includes_own_row)
             if own.is_register or (has_registers and not own.is_power and _never_falls(own.values))
             else self._from_intervals(own, is_strict=is_strict)
             for own in chosen
         ]
+
+    def _report_unread(self, candidates: list[_Candidate], chosen: list[_Candidate]) -> None:
+        """Name every column of numbers that gives no channel, in long form with its rows."""
+        grid, names = self._grid, self._columns.unread()
+        read = {(own.position, id(own.axis)) for own in chosen}
+        positions = {own.position for own in chosen}
+        for own in candidates:
+            if (own.position, id(own.axis)) not in read and own.count:
+                rows = f" of {own.label.part or own.cell or own.label.name}"
+                names.append(grid.header[own.position] + rows * (own.position in positions))
+        if names:
+            problem = f"has columns that are not read: {format_names(dict.fromkeys(names))}"
+            self._diagnostics.add_warning(f"{grid.file} row {grid.header_line}", problem)
+
+    def _settle_invalid_rows(self) -> None:
+        """Apply the setting ``skip_invalid`` to the faults of this table, or else propose it."""
+        file, faults = self._grid.file, self._context.faults
+        own = faults[self._first_fault :]
+        faults[self._first_fault :] = [fault for fault in own if not fault.is_skippable]
+        for fault in (fault for fault in own if fault.is_skippable):
+            if self._settings.skip_invalid:
+                self._diagnostics.add_warning(fault.where, f"is not read: {fault.problem}")
+            else:
+                advice = f"{fault.advice}; or {advise(file, 'skip_invalid = true')}"
+                proposal = {"skip_invalid": True}
+                faults.append(replace(fault, advice=advice, file=file, proposal=proposal))
 
     def _report_bad_cells(self, axis: Axis, numbers: dict[int, Numbers]) -> None:
         grid, faults = self._grid, self._context.faults
@@ -189,9 +223,12 @@ class TableReader:
                 if problem := column.problems.get(self._cells[position][row], ""):
                     where = grid.location(position, int(self._lines[row]))
                     advice = "leave the cell empty if the reading is missing"
-                    if parse_quantity(self._cells[position][row])[0] > 0:
+                    if is_number := parse_quantity(self._cells[position][row])[0] > 0:
                         advice = "save the file without thousands separators"
-                    faults.append(Fault(axis.instants[index] - shift, where, problem, advice))
+                    instant = axis.instants[index] - shift
+                    faults.append(
+                        Fault(instant, where, problem, advice, is_skippable=not is_number)
+                    )
 
     def _scaled(self, position: int, numbers: Numbers) -> tuple[Floats, Sequence[str] | str]:
         """Return a column in kWh or kW, and its unit or that of each row."""
@@ -202,10 +239,12 @@ class TableReader:
             problem = "has a status that marks it as invalid, so it counts as missing"
             self._diagnostics.add_warning(where, problem + format_more_rows(len(invalid) - 1))
             values[invalid] = np.nan
+        if settings.skip_invalid:
+            values[self._ragged] = np.nan
         if numbers.unit and not meter_unit(unit_symbol(numbers.unit)):
             problem = "has cells in a unit that is not one of energy or power"
-            advice = advise(self._grid.file, f'ignore = ["{self._grid.header[position]}"]')
-            raise InputError([Finding(self._grid.location(position), problem, advice)])
+            where, columns = self._grid.location(position), {self._grid.header[position]: "ignore"}
+            raise InputError([settings.unclear(self._grid.file, where, problem, columns=columns)])
         unit = unit_symbol(numbers.unit) or meter_unit(settings.unit) or label.unit
         cells = None if unit else self._columns.units(position)
         if cells is None:

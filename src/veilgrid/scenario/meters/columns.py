@@ -19,12 +19,13 @@ from veilgrid.scenario.meters.meaning.rows import RowGroup, RowGroups, holds_cod
 from veilgrid.scenario.meters.meaning.values import Profile
 from veilgrid.scenario.meters.settings import FileSettings, advise
 from veilgrid.scenario.series import labels
+from veilgrid.scenario.series.agreement import reconcile_times
 from veilgrid.scenario.series.axis import RowTimes, find_time_columns
 from veilgrid.scenario.series.labels import METERING_POINT, Label
 from veilgrid.scenario.series.shapes import Grid
-from veilgrid.scenario.series.time_columns import is_time, split_words
+from veilgrid.scenario.series.time_columns import TimeColumns, is_time, split_words
 from veilgrid.scenario.series.times import DAY, usual_step
-from veilgrid.tables.diagnostics import Diagnostics, format_names, suggest_name
+from veilgrid.tables.diagnostics import Diagnostics, suggest_name
 from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.numbers import NO_READING, parse_columns
 from veilgrid.tables.reader import TOTALS_LABEL, parse_quantity
@@ -37,6 +38,8 @@ _INVALID: Final = re.compile(
     r"ongeldig|manquant|error|fehler|gestört",
     re.IGNORECASE,
 )
+_NUMBER: Final = re.compile(r"[-+]?[.,]?\d")
+_FRACTION: Final = re.compile(r"-?\d*[.,]\d+")
 _DIRECTION_TITLE: Final = re.compile(r"richtung|direction|grandeur metier|kennzahl|^daten 1\b")
 
 
@@ -60,14 +63,16 @@ class Columns:
     def __init__(self, grid: Grid, settings: FileSettings, context: Context) -> None:
         self._grid, self._cells, self._context = grid, grid.columns, context
         self._settings = settings
-        self.times = times = _read_times(grid, settings, context)
+        found = _find_time_columns(grid, settings, context)
+        self.times = times = _read_times(grid, found, settings, context)
         self._known = context.known_names
         self._rows = np.flatnonzero(times.is_dated)
         self._repeats = times.repeats(self._rows)
         self._hours = (np.nan_to_num(times.clock) % DAY // 60).astype(np.int64)
         self._numbers = cache(self._parse)
         self._texts: dict[int, list[str]] = {}
-        self._unread: list[int] = []
+        self._accounted = {p for p in times.positions if is_time(self._cells[p][self._rows[0]])}
+        self._accounted |= {*found.positions.values()}
         self._has_code = False
         self.labels: dict[int, Label] = {}
         self.title = _read_titles(grid)
@@ -76,22 +81,48 @@ class Columns:
         self._interpreter = Interpreter(grid, settings, context)
         self._check_settings()
         for position, header in enumerate(grid.header):
-            if position not in times.positions and not self._interpreter.is_ignored(header):
+            if self._interpreter.is_ignored(header):
+                self._accounted.add(position)
+            elif position not in times.positions:
                 self._classify(position)
+        numeric = self._profiles()
+        if numeric and not settings.columns and (grid.sheet or not grid.has_header):
+            problem = "has readings in several sheets" if grid.sheet else "is not a header"
+            remedy = "" if grid.sheet else "add a first row such as time,import [kWh]"
+            self._interpreter.ask_for_columns(list(numeric), problem, remedy)
         self._attach_plants()
         self._around = self._surroundings()
         if not grid.labels:
             self._interpret()
         self._check_title()
         self._apply_options()
-        if self._unread:
-            names = format_names(grid.header[position] for position in sorted(self._unread))
-            where = f"{grid.file} row {grid.header_line}"
-            context.diagnostics.add_warning(where, f"has columns that are not read: {names}")
         if not self.labels:
-            advice = advise(grid.file, 'columns = { "HEADER" = "import" }')
             problem = "has no column of electric energy or power"
+            if numeric:
+                self._interpreter.ask_for_columns(list(numeric), problem, "")
+            advice = advise(grid.file, 'columns = { "HEADER" = "import" }')
             raise InputError([Finding(f"{grid.file} row {grid.header_line}", problem, advice)])
+
+    def unread(self) -> list[str]:
+        """Return the headers of all columns that are neither read nor accounted for otherwise."""
+
+        def is_reported(position: int, header: str) -> bool:
+            texts = self._texts.get(position)
+            if texts is None or not header:
+                return any(map(_NUMBER.match, self._cells[position])) or bool(
+                    self.is_table and header
+                )
+            if labels.QUALITY.search(split_words(header)) or any(map(labels.meter_unit, texts[:9])):
+                return False
+            is_note = self.is_table and not self._repeats
+            return bool(texts) and (is_note or any(map(_FRACTION.fullmatch, texts)))
+
+        return [
+            header or f"column {position + 1}"
+            for position, header in enumerate(self._grid.header)
+            if position not in self.labels and position not in self._accounted
+            if is_reported(position, header)
+        ]
 
     def _check_settings(self) -> None:
         """Reject a setting for this very file that names neither a header nor a cell."""
@@ -115,11 +146,15 @@ class Columns:
         is_stated = label.is_declared or fold_name(label.name) in self._known
         label = replace(label, is_constant=len(filled) < 2 < len(cells))
         if not is_stated and self._restates_time(position, filled):
-            return
-        if not header:
+            self._accounted.add(position)
+        elif not header:
             if filled and is_numeric and any(grid.header[position:]):
                 where = f"{grid.file} row {grid.header_line}"
-                raise InputError([Finding(where, f"column {position + 1} has no name", "name it")])
+                name = f"column {position + 1}"
+                error = self._settings.unclear(
+                    grid.file, where, f"{name} has no name", "name it", columns={name: "ignore"}
+                )
+                raise InputError([error])
         elif label.role == "ignore":
             if labels.QUALITY.search(words) or not is_numeric:
                 self._texts[position] = filled
@@ -128,12 +163,15 @@ class Columns:
         elif TOTALS_LABEL.fullmatch(label.text) and not is_stated and len(grid.header) > 2:
             problem = "is not read because it holds totals"
             self._context.diagnostics.add_warning(grid.location(position), problem)
+            self._accounted.add(position)
         elif (is_stated or label.unit) and (is_numeric or not self._repeats):
             self.labels[position] = label
         elif not (label.role or label.is_register) and holds_codes(filled, len(self._rows)):
             self._texts[position] = filled
             self._has_code |= len(filled) == 1
-        elif self._is_key(words, filled) or not (is_numeric or (numbers > 1 and not self._repeats)):
+        elif self._is_key(words, cells, filled) or not (
+            is_numeric or (numbers > 1 and not self._repeats)
+        ):
             self._texts[position] = filled
         else:
             self.labels[position] = label
@@ -167,10 +205,15 @@ class Columns:
         values = self._numbers(position)[self._rows]
         return any(np.mean(values == part) > 0.95 for part in parts)
 
-    def _is_key(self, words: str, filled: Sequence[str]) -> bool:
-        """Return whether a column of digits holds the numbers of meters or customers."""
+    def _is_key(self, words: str, cells: Sequence[str], filled: Sequence[str]) -> bool:
+        """Return whether a column of digits holds the numbers of meters, customers or channels."""
         if labels.UNIT_COLUMN.fullmatch(words):
             return True
+        if self._repeats and all(map(str.isdecimal, filled)):
+            clock = self.times.clock[self._rows].tolist()
+            count = len({*zip(clock, cells, strict=True)})
+            if 0.9 * max(len(cells), len(filled) * len({*clock})) < count > 20:
+                return True  # It tells the rows of each time apart.
         return (
             bool(filled and labels.IDENTIFIER.search(words))
             and all(map(str.isdecimal, filled))
@@ -220,14 +263,13 @@ class Columns:
             is_long=self._repeats,
         )
 
-    def _interpret(self) -> None:
-        """Decide whether the headers name meters or quantities, and give each column its role."""
-        header = self._grid.header
+    def _profiles(self) -> dict[Profile, int]:
+        """Return the columns of numbers, each with its position."""
         hours = self._hours[self._rows]
         shown = self._rows[sample_rows(hours)].tolist()
-        positions = {
+        return {
             Profile(
-                header[position],
+                self._grid.header[position],
                 label,
                 hours,
                 partial(self._dated, position),
@@ -235,6 +277,10 @@ class Columns:
             ): position
             for position, label in self.labels.items()
         }
+
+    def _interpret(self) -> None:
+        """Decide whether the headers name meters or quantities, and give each column its role."""
+        positions = self._profiles()
         columns = list(positions)
         is_table = is_table_of_members(columns, self._around)
         if is_table is None:
@@ -248,16 +294,10 @@ class Columns:
             if all(name.startswith(first) for name in names) and not labels.names_quantity(first):
                 self.header_name = first
             chosen = self._interpreter.home(
-                self._without_strays(columns), is_own_file=self._around.is_own_file
+                self._without_strays(columns), columns, is_own_file=self._around.is_own_file
             )
             point = max((label.identifier for label in chosen.values()), default="")
             chosen = {c: replace(own, name=point, identifier=point) for c, own in chosen.items()}
-        self._unread += [
-            position
-            for column, position in positions.items()
-            if column not in chosen
-            if self.is_table or (position not in self._texts and any(self._cells[position]))
-        ]
         self.labels = {positions[column]: label for column, label in chosen.items()}
 
     def _check_title(self) -> None:
@@ -276,6 +316,15 @@ class Columns:
 
     def _without_strays(self, columns: Sequence[Profile]) -> list[Profile]:
         """Leave out an export's columns that are empty, constant, or without a unit like others."""
+        is_same_day = np.diff(self.times.clock[self._rows] // DAY) == 0
+        daily = [  # These repeat a figure of the day, such as its total, in every row.
+            column
+            for column in columns
+            if not (column.label.role or column.label.is_constant)
+            if not np.nan_to_num(np.diff(column.read()))[is_same_day].any()
+        ]
+        if any(column.label.role != "ignore" and column not in daily for column in columns):
+            columns = [column for column in columns if column not in daily]
         stated = [c for c in columns if c.label.role != "ignore" and not c.label.name]
         has_units = any(c.label.unit for c in columns if c.label.role != "ignore")
         has_units |= bool(stated) and self._has_unit_column()
@@ -299,20 +348,14 @@ class Columns:
 
     def _apply_options(self) -> None:
         """Apply the setting for the direction, and the caller's choice of names."""
-        header, own, direction = self._grid.header, self.labels, self._settings.direction
+        own, direction = self.labels, self._settings.direction
         for position, label in own.items():
             if direction and label.role not in ("import", "export") and not label.is_declared:
                 own[position] = replace(label, role=direction)
         wanted = {p: label for p, label in own.items() if fold_name(label.name) in self._known}
         if self._context.options.only_names and wanted:
+            self._accounted |= {*own, *self._texts}
             self.labels = wanted
-        elif self.is_table and not self._repeats:
-            self._unread += [
-                position
-                for position, texts in self._texts.items()
-                if texts and not labels.QUALITY.search(split_words(header[position]))
-                if not any(map(labels.meter_unit, texts[:9]))
-            ]
 
     def _has_unit_column(self) -> bool:
         return self.units(0) is not None
@@ -363,17 +406,9 @@ class Columns:
         ).split()
 
 
-def _read_times(grid: Grid, settings: FileSettings, context: Context) -> RowTimes:
-    """Read the times, and reject daily or monthly sums before their columns are interpreted."""
+def _find_time_columns(grid: Grid, settings: FileSettings, context: Context) -> TimeColumns:
     if not grid.rows:
         raise InputError([Finding(grid.file, "has no rows of readings")])
-    if not (grid.has_header or settings.columns):
-        advice = "add a first row such as time,import [kWh], or " + advise(
-            grid.file, 'columns = { "column 2" = "import" }'
-        )
-        raise InputError(
-            [Finding(f"{grid.file} row {grid.header_line}", "is not a header", advice)]
-        )
     reserved = {
         position
         for position, header in enumerate(grid.header)
@@ -382,9 +417,17 @@ def _read_times(grid: Grid, settings: FileSettings, context: Context) -> RowTime
         or header in settings.columns
         or (header in context.options.names and not is_time(grid.columns[position][0]))
     }
-    times = RowTimes(grid, find_time_columns(grid, settings, reserved), settings, context)
+    return find_time_columns(grid, settings, reserved)
+
+
+def _read_times(
+    grid: Grid, found: TimeColumns, settings: FileSettings, context: Context
+) -> RowTimes:
+    """Read the times, and reject daily or monthly sums before their columns are interpreted."""
+    times = RowTimes(grid, found, settings, context)
     if errors := context.check_step(grid.file, "row", usual_step(times.clock[times.is_dated])):
         raise InputError(errors)
+    reconcile_times(grid, found, times, settings, context)
     return times
 
 

@@ -52,7 +52,10 @@ class Series:
 
 
 def resample(channel: Channel, horizon: Horizon, diagnostics: Diagnostics) -> Series:
-    """Add up shorter rows, and spread longer ones evenly. A partly covered interval is missing."""
+    """Add up shorter rows, and spread longer ones evenly.
+
+    A partly covered interval is marked as missing, but still has the energy of its rows.
+    """
     overlap, step = Overlap(channel.begins, channel.ends, horizon), horizon.interval_minutes
     rows, lengths = overlap.used, overlap.lengths
     kwh = channel.kwh[rows]
@@ -62,9 +65,7 @@ def resample(channel: Channel, horizon: Horizon, diagnostics: Diagnostics) -> Se
     if (lengths != step).any() or not overlap.is_even:
         energy = energy.round(12)
     quality = (overlap.minutes @ (is_long | channel.is_estimated[rows]) > 0).astype(np.uint8)
-    is_missing = ~overlap.covers(is_known)
-    energy[is_missing] = np.nan
-    quality[is_missing] = Quality.MISSING
+    quality[~overlap.covers(is_known)] = Quality.MISSING
     if is_long.any():
         first = int(is_long.argmax())
         where = f"{channel.file} row {channel.lines[rows[first]]}, column {channel.column}"
@@ -82,7 +83,9 @@ def combine(channels: Sequence[Channel], horizon: Horizon, diagnostics: Diagnost
     for index, channel in enumerate(channels):
         key = channel.label.is_residual, channel.file, -1 if channel.label.part else index
         by_source.setdefault(key, []).append(resample(channel, horizon, diagnostics))
-    result, *others = (_add_parts(by_source[key]) for key in sorted(by_source))
+    result, *others = (
+        _without_fragments(_add_parts(by_source[key]), diagnostics) for key in sorted(by_source)
+    )
     for other in others:
         if other.channel.label.is_residual == result.channel.label.is_residual:
             _check_agreement(result, other, horizon, diagnostics)
@@ -99,12 +102,31 @@ def _add_parts(parts: Sequence[Series]) -> Series:
     if len(parts) == 1:
         return parts[0]
     kwh, quality = np.array([part.kwh for part in parts]), np.array([p.quality for p in parts])
-    is_empty = np.isnan(kwh)
+    is_empty = quality == Quality.MISSING
     has_any = ~is_empty.all(axis=0)
     if is_empty[:, has_any].any(axis=0).sum() > 0.5 * has_any.sum():
-        kwh[is_empty & has_any], quality[is_empty & has_any] = 0.0, Quality.MEASURED
+        quality[is_empty & has_any] = Quality.MEASURED
     lines = np.max([part.lines for part in parts], axis=0)
     return Series(parts[0].channel, kwh.sum(axis=0).round(12), quality.max(axis=0), lines)
+
+
+def _without_fragments(series: Series, diagnostics: Diagnostics) -> Series:
+    """Report the energy in missing intervals, and clear it unless absent readings are zero."""
+    is_missing = series.quality == Quality.MISSING
+    is_fragment = is_missing & (series.kwh != 0)
+    if series.channel.settings.missing == "zero":
+        series.quality[is_fragment] = Quality.ESTIMATED
+        is_missing &= ~is_fragment
+    elif is_fragment.any():
+        problem = (
+            f"is not used because it covers only a part of an interval"
+            f"{format_more_rows(int(is_fragment.sum()) - 1)}, with "
+            f"{np.abs(series.kwh[is_fragment]).sum():.6g} kWh in all"
+        )
+        advice = "if the rest is zero, " + advise(series.channel.file, 'missing = "zero"')
+        diagnostics.add_warning(series.location(int(is_fragment.argmax())), problem, advice)
+    series.kwh[is_missing] = np.nan
+    return series
 
 
 def _check_agreement(

@@ -112,7 +112,7 @@ def _question(file: str, findings: Sequence[Unclear], survey: Survey) -> Questio
     scope: Section = {"file": with_any_date(glob.escape(file))} if is_by_file else {}
     if "file" in proposal:
         scope = {"file": proposal.pop("file")}
-    elif header and (columns or not is_by_file):
+    if header and (columns or not is_by_file):
         scope["header"] = header
     samples = {title: survey.samples.get(title, []) for title in columns}
     return Question(

@@ -27,7 +27,8 @@ from veilgrid.scenario.meters.files import MeterFiles, MeterSource
 from veilgrid.scenario.meters.model import DIRECTIONS, MeterData, MeterOptions
 from veilgrid.scenario.meters.naming import group_by_meter
 from veilgrid.scenario.meters.questions import Section, UnclearInput, questions_of, try_proposals
-from veilgrid.scenario.meters.settings import FileSettings, read_sections, settings_of
+from veilgrid.scenario.meters.settings import FileSettings, read_sections
+from veilgrid.scenario.meters.tables import join_sheets, with_settings
 from veilgrid.scenario.series.labels import meter_unit
 from veilgrid.scenario.series.shapes import Grid, read_grids
 from veilgrid.scenario.series.time_columns import parse_zone
@@ -75,6 +76,8 @@ def is_export(grid: Grid, settings: FileSettings, options: MeterOptions, horizon
     context = Context(
         options=options, diagnostics=Diagnostics(), zone=horizon.zone, horizon=horizon
     )
+    if not (grid.has_header or settings.columns):
+        return False
     with suppress(InputError):  # The survey is made before any question is asked.
         Columns(grid, settings, context)
     return grid.file in context.headers and not context.headers[grid.file].is_table
@@ -223,9 +226,10 @@ def _read_file(file: InputFile, sections: Sequence[Section], context: Context) -
         problem = f"is {option}, but is not used because the name of {file.name} states {unit}"
         context.diagnostics.add_warning("--unit", problem, "rename the file if its name is wrong")
     channels = []
-    for grid in read_grids(file, context.diagnostics):
+    grids = read_grids(file, context.diagnostics)
+    for table in [join_sheets(grids)] if grids[0].sheet else grids:
+        grid, settings = with_settings(table, sections)
         context.headers[file.name] = Survey(grid.header)
-        settings = settings_of(sections, file.name, grid.header)
         channels += TableReader(grid, unit, settings, context).channels()
     return channels
 

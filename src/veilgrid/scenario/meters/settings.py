@@ -37,6 +37,10 @@ KEY_QUESTIONS: Final = {
     "name": "Which member do the files belong to?",
     "unit": "What is the unit of the numbers?",
     "dates": "In which order are the dates?",
+    "date": "Which column has the dates?",
+    "time": "Which column has the right times?",
+    "times": "Do the times mark the start or the end of their intervals?",
+    "skip_invalid": "Are the invalid rows and cells to be left out, and estimated?",
     "direction": "Which direction do the numbers have?",
     "time_zone": "In which time zone are the times?",
     "cumulative": "Are the numbers the readings of a register, which counts up?",
@@ -54,6 +58,7 @@ class FileSettings(TableSettings):
     table: bool | None = None
     direction: str = ""
     outliers: str = ""
+    skip_invalid: bool = False
     columns: Mapping[str, str] = field(default_factory=dict)
 
     def advise(self, file: str, setting: str) -> str:

@@ -2,10 +2,10 @@
 
 import re
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from enum import Enum, auto
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
 import numpy as np
 from numpy.typing import NDArray
@@ -30,6 +30,7 @@ from veilgrid.scenario.series.times import (
     format_instant,
     is_midnight,
     localise,
+    minutes_of_periods,
     moment_of,
     on_first_day,
     period_numbers,
@@ -45,6 +46,7 @@ ZONE_ADVICE: Final = "if the clocks change in it, name the time zone with --zone
 _ONE_ROW_ADVICE: Final = "give every interval exactly one row"
 _UNREADABLE_SHARE_MAX: Final = 0.1
 _DEFAULT_STEP: Final = 15.0
+_END_OF_DAY: Final = re.compile(r"(^|[ T])24:00")
 _RANGE: Final = re.compile(r"\d\d:\d\d(:\d\d)? ?(-|–|to|bis) ?\d.*\d:\d\d|:\d\d[-–]\d\d?:\d\d-")
 
 
@@ -107,7 +109,27 @@ def find_time_columns(
     }
     rows = grid.rows
     sample = [*rows[:30], *rows[30 :: len(rows) // 30 + 1]]
-    return time_columns.find_time_columns(grid.header, sample, reserved, configured)
+    found = time_columns.find_time_columns(grid.header, sample, reserved, configured)
+    if "date" not in found.positions or not found.positions.keys() <= {"date", "time"}:
+        return found
+    day = found.positions["date"]
+    others = [p for p in range(len(grid.header)) if p != day and p not in reserved]
+    for position in [found.positions["time"]] if "time" in found.positions else others[:20]:
+        if _counts_through_days(grid.columns[position][:3000], grid.columns[day][:3000]):
+            return replace(found, positions={"date": day, "interval": position})
+    return found
+
+
+def _counts_through_days(cells: Sequence[str], days: Sequence[str]) -> bool:
+    """Return whether a column numbers the periods of each day, whatever its header is."""
+    numbers = period_numbers(cells)
+    minutes = minutes_of_periods(numbers)[~np.isnan(numbers)]
+    steps, distinct = np.diff(minutes), np.unique(minutes)
+    if len(distinct) < 23 or np.ptp(np.diff(distinct)) or np.ptp(distinct) > DAY + 60:
+        return False
+    is_next = np.abs(steps[steps != 0]) == distinct[1] - distinct[0]
+    recurs = len({*days}) == 1 or len({*zip(days, cells, strict=True)}) > len({*cells})
+    return bool(recurs and is_next.mean() > 0.9 and 20 * len({*days}) <= len(days))
 
 
 def zone_of_offsets(offsets: Mapping[float, float]) -> tzinfo:
@@ -125,8 +147,8 @@ class RowTimes:
 
     Attributes
     ----------
-    positions
-        The columns that hold times.
+    position, positions
+        The column from which the times are read, and all that hold times.
     is_dated
         The rows that have a time and are not totals.
     clock
@@ -135,6 +157,8 @@ class RowTimes:
         The zone of these times; ``None`` if nothing relates them to UTC.
     edge
         ``start`` or ``end`` if the settings, the layout or the header say what the times mark.
+    is_edge_open
+        True if a series begins one interval after midnight, and nothing else marks it as ends.
     is_order_guessed
         True if all dates are valid with the day first and with the month first, and differ.
     """
@@ -151,15 +175,16 @@ class RowTimes:
             if "time" not in self._roles or not _holds_energy(grid.columns[position])
         }
         role = next((r for r in ("time", "end", "date", "interval") if r in self._roles), "")
-        self._position = self._roles.get(role, 0)
+        self.position = self._roles.get(role, 0)
         self._elapsed: Floats | None = None
         self._has_date_column = role != "date" and "date" in self._roles
         self._offsets = np.full(len(grid.rows), np.nan)
         self.form = TimeForm.DATED
         self.is_order_guessed = False
+        self.is_edge_open = False
         self.zone = self._stated_zone()
         self._walls = self._read_walls(role)
-        is_range = any(map(_RANGE.search, grid.columns[self._position][:3]))
+        is_range = any(map(_RANGE.search, grid.columns[self.position][:3]))
         is_start = found.has_start_times or is_range or self._elapsed is not None
         stated = "end" if role == "end" else "start" if is_start else ""
         self.edge = settings.times or grid.layout.times or stated
@@ -168,7 +193,7 @@ class RowTimes:
         if not self.is_dated.any():
             self._reject(unreadable or [0])
         self._stated_lengths = np.full(len(grid.rows), np.nan)
-        self._read_ends(found.redundant | {self._roles.get("end", self._position)})
+        self._read_ends(found.redundant | {self._roles.get("end", self.position)})
         self.zone = self._find_zone()
         self.clock = self._walls if self._elapsed is None else self._walls + self._elapsed
         if unreadable:
@@ -179,12 +204,16 @@ class RowTimes:
         """Whether any time states its offset from UTC."""
         return not np.isnan(self._offsets).all()
 
+    def utc_offsets(self, rows: Integers) -> Floats:
+        """Return the minutes by which the clock of each row is ahead of UTC."""
+        return np.asarray(self.clock[rows] - self._instants(rows)[0])
+
     def location(self, row: int | None = None) -> str:
         """Name the time column, or the cell of a row, for a message."""
-        return self._grid.location(self._position, 0 if row is None else self._grid.rows[row][0])
+        return self._grid.location(self.position, 0 if row is None else self._grid.rows[row][0])
 
     def _describe_unreadable(self, row: int, more: str = "") -> Finding:
-        position = self._position
+        position = self.position
         if self._has_date_column and not time_columns.is_time(
             self._columns[self._roles["date"]][row]
         ):
@@ -199,7 +228,7 @@ class RowTimes:
         raise InputError([self._describe_unreadable(rows[0], format_more_rows(len(rows) - 1))])
 
     def _read_walls(self, role: str) -> Floats:
-        context, cells = self._context, self._columns[self._position]
+        context, cells = self._context, self._columns[self.position]
         period = np.nan, np.nan
         if context.horizon:
             period = wall_period(time_columns.in_time_zone(context.horizon, self.zone))
@@ -209,16 +238,14 @@ class RowTimes:
             self.form = TimeForm.NUMBERED if role else TimeForm.IN_ORDER
             self._elapsed = self._numbered_intervals(cells)
             return np.asarray(period[0] + 0 * self._elapsed)
-        walls, self._offsets = self._parse(self._position, period)
+        walls, self._offsets = self._parse(self.position, period)
         if role == "date" and "interval" in self._roles:
             numbers = period_numbers(self._columns[self._roles["interval"]])
-            per_day = np.nanmax(numbers, initial=1.0)
-            length = min(NUMBERED_ROW_MINUTES, key=lambda minutes: abs(DAY / minutes - per_day))
-            self._elapsed = (numbers - np.nanmin(numbers, initial=1.0)) * length
+            self._elapsed = minutes_of_periods(numbers)
             return np.asarray(walls + 0 * numbers)
         if self._has_date_column:
             days = self._parse(self._roles["date"], period)[0] // DAY * DAY
-            return np.asarray(np.where(walls <= DAY, days + walls, np.nan))
+            return np.asarray(np.where(walls <= DAY, days + walls, walls))
         if np.nanmax(walls, initial=-1.0) > DAY or np.isnan(walls).all():
             return np.where(walls > DAY, walls, np.nan)
         if np.isnan(period[0]):
@@ -280,7 +307,7 @@ class RowTimes:
         for row in np.flatnonzero(~self.is_dated).tolist():
             line, cells = grid.rows[row]
             numbers = [parse_quantity(cell)[0] for cell in self._other_cells(row)]
-            is_last_total = row == len(grid.rows) - 1 and not self._columns[self._position][row]
+            is_last_total = row == len(grid.rows) - 1 and not self._columns[self.position][row]
             is_note = cells[0].startswith("#") or np.isnan(numbers).all()
             if is_last_total or any(map(TOTALS_LABEL.fullmatch, cells)):
                 problem = "is not read because it holds totals"
@@ -300,7 +327,7 @@ class RowTimes:
         """Reject rows without a time, unless their neighbours show that the period needs none."""
         dated = np.flatnonzero(self.is_dated)
         is_rare = len(rows) <= _UNREADABLE_SHARE_MAX * len(self.is_dated)
-        if not (self._context.horizon and self.form is TimeForm.DATED and is_rare):
+        if not (self.form is TimeForm.DATED and is_rare):
             self._reject(rows)
         instants = self._instants(dated)[0]
         step = usual_step(instants)
@@ -309,18 +336,21 @@ class RowTimes:
         for row, index in zip(rows[:1000], np.searchsorted(dated, rows), strict=False):
             error = self._describe_unreadable(row)
             low, high = np.sort(neighbours[index : index + 2])
+            fault = Fault(np.nan, error.where, error.problem, error.advice, is_skippable=True)
+            if not self._context.horizon:
+                self._context.faults.append(fault)
+                continue
             if high - low != step or self.repeats(dated):
                 shift = step * (self.edge == "end")
                 begin = min(low + step, high) - shift
-                fault = Fault(begin, error.where, error.problem, error.advice, high - shift)
-                self._context.faults.append(fault)
+                self._context.faults.append(replace(fault, instant=begin, end=high - shift))
             self._context.diagnostics.add_warning(
                 error.where, f"{error.problem}, so the row is not read"
             )
 
     def _read_ends(self, positions: frozenset[int]) -> None:
         """Note the stated lengths, and leave out rows of a day or more among much shorter ones."""
-        for position in sorted(positions - {self._position}):
+        for position in sorted(positions - {self.position}):
             cells = self._columns[position]
             if self._has_date_column or not re.search(r"\d{4}.*\d[:.]\d", cells[0]):
                 continue
@@ -341,7 +371,7 @@ class RowTimes:
         grid, settings = self._grid, self._settings
         if settings.time_zone:
             return time_columns.parse_zone(settings.time_zone)
-        positions = [self._position, *self._roles.values()] if self._roles else []
+        positions = [self.position, *self._roles.values()] if self._roles else []
         headers = [grid.full_header(position) for position in positions]
         stated = time_columns.zone_of_file(grid.titles, grid.header, grid.rows)
         zone = next(filter(None, map(time_columns.parse_zone, headers)), stated)
@@ -349,7 +379,10 @@ class RowTimes:
             problem = f"names the time zone {name}, which is unknown or ambiguous"
             advice = settings.advise(grid.file, 'time_zone = "..."')
             remedy = "name the zone in the header, as in time (Europe/Dublin)"
-            raise InputError([Unclear(self.location(), problem, advice, remedy=remedy)])
+            proposal = {"time_zone": "UTC"}
+            raise InputError(
+                [Unclear(self.location(), problem, advice, grid.file, proposal, remedy)]
+            )
         return zone
 
     def _find_zone(self) -> tzinfo | None:
@@ -399,25 +432,32 @@ class RowTimes:
                 self._grid.file, 'a fixed offset such as time_zone = "UTC+1"'
             )
             problem = f"is a time that daylight saving skips in {self.zone}"
-            offset = self.zone.utcoffset(datetime(2026, 1, 1)) if self.zone else None  # noqa: DTZ001
-            proposal = {"time_zone": str(timezone(offset or timedelta()))}
-            self._add_fault(rows[index], instants[index], problem, advice, **proposal)
+            moment = moment_of(instants[index] - DAY, self.zone or UTC)  # It is in standard time.
+            proposal = {"time_zone": str(timezone(moment.utcoffset() or timedelta()))}
+            self._add_fault(rows[index], instants[index], problem, advice, proposal=proposal)
         order = np.lexsort((is_blank[rows], instants))
         order = order[~is_skipped[order]] if not is_skipped.all() else order
         rows, instants = rows[order], instants[order]
         is_repeated = np.diff(instants, prepend=-np.inf) == 0
         # Times that repeat throughout belong to two series, even if one of them is always zero.
         is_checked = is_strict or (is_repeated & (sizes[rows] >= 0)).mean() > 0.25
+        is_rare = bool(self.zone) and is_repeated.mean() <= 0.25
         for index in np.flatnonzero(is_repeated & (is_checked | ~is_blank[rows]))[:1000]:
             row, other = rows[index], rows[index - 1]
+            text, line = self._columns[self.position][row], self._grid.rows[other][0]
+            problem = f"{text} is already in row {line}"
             if is_strict or not self.zone or self._other_cells(row) != self._other_cells(other):
-                text, line = self._columns[self._position][row], self._grid.rows[other][0]
-                self._add_fault(row, instants[index], f"{text} is already in row {line}")
+                self._add_fault(row, instants[index], problem, is_skippable=is_rare)
+            else:
+                problem = f"is not read because it repeats row {line}"
+                self._context.diagnostics.add_warning(self.location(row), problem)
         rows, instants = rows[~is_repeated], instants[~is_repeated]
         step = usual_step(instants) or self._single_step()
         zone = self._context.zone or self.zone or UTC
         self._check_clock_change(rows, instants, step)
-        edge = self.edge or self._detect_edge(instants, step, zone, is_strict=is_strict)
+        # A column of differences begins with an empty row.
+        first = float(instants[int(len(rows) > 1 and sizes[rows[0]] < 0 and not is_strict)])
+        edge = self.edge or self._detect_edge(instants, first, zone, step, is_strict=is_strict)
         lengths = self._stated_lengths[rows]
         return Axis(
             rows=rows, instants=instants, step=step, edge=edge, zone=zone, stated_lengths=lengths
@@ -459,7 +499,7 @@ class RowTimes:
                 return instants, np.zeros(len(rows), bool)
             walls = walls + self._elapsed[rows]  # The numbers are hours of the clock.
         else:
-            walls = walls + DAY * _ends_its_day(walls)
+            walls = walls + DAY * (_ends_its_day(walls) & np.isnan(offsets))
         if not np.isnan(offsets).any():
             return walls - offsets, np.zeros(len(rows), bool)
         best = None
@@ -479,12 +519,12 @@ class RowTimes:
         return (best[1], best[2]) if best else (instants, is_skipped)
 
     def _add_fault(
-        self, row: int, instant: float, problem: str, advice: str = "", **proposal: str
+        self, row: int, instant: float, problem: str, advice: str = "", **details: Any
     ) -> None:
         advice = advice or _ONE_ROW_ADVICE + ("" if self.zone else f"; {ZONE_ADVICE}")
         where, file = self.location(row), self._grid.file
         self._context.faults.append(
-            Fault(float(instant), where, problem, advice, file=file, proposal=proposal)
+            Fault(float(instant), where, problem, advice, file=file, **details)
         )
 
     def uneven_rows(self, axis: Axis, index: int, shift: float) -> Fault:
@@ -495,7 +535,7 @@ class RowTimes:
         )
         advice = _ONE_ROW_ADVICE + ("" if self.zone else f"; {ZONE_ADVICE}")
         if (following - this) % axis.step:
-            where = self._grid.location(self._position, line)
+            where = self._grid.location(self.position, line)
             return Fault(this - shift, where, "begins rows of uneven length", advice)
         begin, end = this + axis.step - shift, following - shift
         absent = format_names(
@@ -508,7 +548,7 @@ class RowTimes:
         )
 
     def _single_step(self) -> float:
-        text = self._columns[self._position][int(self.is_dated.argmax())]
+        text = self._columns[self.position][int(self.is_dated.argmax())]
         edges = self._context.parser.parse(re.split(r" (?:-|–|to|bis) ", text))[0]
         if len(edges) == 2 and edges[1] > edges[0]:
             return float(edges[1] - edges[0])
@@ -528,9 +568,11 @@ class RowTimes:
                 problem = "is followed by a gap of one hour, as when the clocks change"
                 self._add_fault(rows[index], instants[index], problem)
 
-    def _detect_edge(self, instants: Floats, step: float, zone: tzinfo, *, is_strict: bool) -> str:
+    def _detect_edge(
+        self, instants: Floats, first: float, zone: tzinfo, step: float, *, is_strict: bool
+    ) -> str:
         """Take the times as ends if the rows cover the horizon only then, or span whole days."""
-        first, last = float(instants[0]), float(instants[-1])
+        last = float(instants[-1])
         if step >= DAY - 60:
             return "start"
         is_end = any(
@@ -539,10 +581,12 @@ class RowTimes:
             and (is_midnight(first - step, clock) or not is_strict)
             for clock in (zone, self.zone or zone)
         )
+        is_late = not is_end and is_midnight(first - step, zone) and last - first > 2 * DAY
+        is_end |= is_late and any(map(_END_OF_DAY.search, self._columns[self.position][:3000]))
         if (horizon := self._context.horizon) and not self._context.is_period_open:
             start = first_instant(horizon)
-            as_starts = first <= start and last + step >= start + horizon.minutes
-            as_ends = first - step <= start and last >= start + horizon.minutes
+            as_starts = instants[0] <= start and last + step >= start + horizon.minutes
+            as_ends = instants[0] - step <= start and last >= start + horizon.minutes
             if as_starts != as_ends:
                 is_end = as_ends
         if is_end:
@@ -550,6 +594,8 @@ class RowTimes:
             problem = "is read as the end times of the intervals"
             warning = Unclear(self.location(), problem, advice, proposal={"times": "start"})
             self._context.diagnostics.warnings.append(warning)
+        elif is_late and not (horizon or is_strict or is_midnight(first, UTC)):
+            self.is_edge_open |= not is_midnight(last + step, zone)
         return "end" if is_end else "start"
 
 
@@ -569,4 +615,5 @@ def ragged_row(grid: Grid, row: int, instant: float) -> Fault:
     line, cells = grid.rows[row]
     problem = f"has {len(cells)} cells, the header has {len(grid.header)}"
     advice = "give every column one cell, and put a cell with a separator in quotes"
-    return Fault(instant, f"{grid.file} row {line}", problem, advice)
+    is_rare = len(grid.ragged) <= _UNREADABLE_SHARE_MAX * len(grid.rows)
+    return Fault(instant, f"{grid.file} row {line}", problem, advice, is_skippable=is_rare)

@@ -198,7 +198,7 @@ def series_unit(header: str) -> str:
 def unit_within(text: str) -> str:
     """Return the unit among the words of a text, if it has exactly one."""
     words = _TOKEN.findall(re.sub(r"kilowatt[- ]hours", "kWh", text))
-    words += [match[0] for word in words if (match := re.search("(?<=[a-z])Kwh$", word))]
+    words += [match[0] for word in words if (match := re.search("(?<=[a-z])K[Ww]h$", word))]
     units = {meter_unit(word) for word in words} - {""}
     return units.pop() if len(units) == 1 else ""
 

@@ -78,7 +78,7 @@ class TableSettings(ABC):
 
 def expected_value(key: str, value: object, choices: Mapping[str, Sequence[str]]) -> str:
     """Return what a key with a text or a truth value needs; empty if the value is valid."""
-    if key in ("cumulative", "table"):
+    if key in ("cumulative", "table", "skip_invalid"):
         return "" if isinstance(value, bool) else "true or false"
     if not isinstance(value, str):
         return "a string in quotes"

@@ -9,7 +9,7 @@ from functools import cached_property
 from itertools import pairwise
 from math import isnan
 from operator import itemgetter
-from typing import Final
+from typing import Final, NoReturn
 
 import numpy as np
 from numpy.typing import NDArray
@@ -20,7 +20,13 @@ from veilgrid.scenario.series.labels import Label, meter_unit, parse_label, seri
 from veilgrid.scenario.series.layouts import UNSUPPORTED, Layout, find_layout
 from veilgrid.scenario.series.time_columns import TIME_ALIASES, TIME_COLUMNS, is_time
 from veilgrid.tables.cells import HEADER_SEARCH_ROWS, NumberedRow, Sheet, decompress
-from veilgrid.tables.diagnostics import Diagnostics, format_names, quote_text, suggest_name
+from veilgrid.tables.diagnostics import (
+    Diagnostics,
+    format_more_rows,
+    format_names,
+    quote_text,
+    suggest_name,
+)
 from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.reader import HeaderMatcher, TableSchema, parse_quantity, read_sheet
 from veilgrid.tables.units import unit_of
@@ -29,8 +35,13 @@ from veilgrid.tables.workbook import is_legacy_workbook, is_workbook, read_sheet
 _MATCHER: Final = HeaderMatcher(
     TableSchema(required=(), optional=TIME_COLUMNS, aliases=TIME_ALIASES)
 )
-_CLOCK: Final = re.compile(r"\d\d?:\d\d(:00)?( ?[-–] ?\d\d?:\d\d(:00)?)?")
-_HOUR_NUMBER: Final = re.compile(r"(?:h|hour|hora|stunde)? ?0?(\d\d?)", re.IGNORECASE)
+_CLOCK: Final = re.compile(r"\d\d?:\d\d(:00)?( ?[AP]M)?( ?[-–] ?\d\d?:\d\d(:00)?)?")
+_HOUR_NUMBER: Final = re.compile(r"(?:hh?|hour|hora|stunde|period|kwh)?[ _]?0?(\d\d?)", re.IGNORECASE)
+_DATE_PARTS: Final = (
+    re.compile(r"year|yr|jahr|jaar|a(ñ|nn?)o|année|år", re.IGNORECASE),
+    re.compile(r"month|mo|monat|maand|mese?|mois", re.IGNORECASE),
+    re.compile(r"day|dy|tag|dag|d[ií]a|giorno|jour", re.IGNORECASE),
+)
 _DAY_COLUMNS_MIN: Final = 23
 
 
@@ -48,6 +59,8 @@ class Grid:
         The meaning of columns whose header alone does not give it, by position.
     has_header
         False if the file has none and its columns are unclear, so that ``header`` numbers them.
+    sheet
+        The name of its sheet, if several sheets of a workbook hold readings.
     """
 
     file: str
@@ -60,6 +73,7 @@ class Grid:
     units: Sequence[str] = ()
     labels: dict[int, Label] = field(default_factory=dict)
     has_header: bool = True
+    sheet: str = ""
 
     @cached_property
     def ragged(self) -> list[int]:
@@ -112,7 +126,8 @@ class Grid:
 
     def location(self, position: int, line: int = 0) -> str:
         """Name a cell, by default that of the header."""
-        return f"{self.file} row {line or self.header_line}, column {self.header[position]}"
+        column = self.header[position] or position + 1
+        return f"{self.file} row {line or self.header_line}, column {column}"
 
 
 def read_grids(
@@ -127,7 +142,16 @@ def read_grids(
     InputError
         If the file is in a format that is not supported, or holds no such table.
     """
-    sheet = _choose_sheet(file.name, _read_sheets(file, matcher, diagnostics), matcher, diagnostics)
+    sheets = _read_sheets(file, matcher, diagnostics)
+    sheet, *others = _choose_sheets(file.name, sheets, matcher, diagnostics)
+    if others and matcher is not _MATCHER:
+        reject_sheets(file.name, [own.name for own in (sheet, *others)])
+    if others:
+        return [
+            replace(grid, sheet=own.name)
+            for own in (sheet, *others)
+            for grid in read_grids(replace(file, sheet=own), diagnostics)
+        ]
     layout = _layout_of(sheet)
     if layout.shape != "table" or (index := _named_header(sheet, matcher)) is None:
         return SHAPES[layout.shape](file.name, sheet, layout, diagnostics)
@@ -196,25 +220,29 @@ def _layout_of(sheet: Sheet) -> Layout:
     return find_layout("\n".join(";".join(cells[:20]).rstrip(";") for _, cells in rows))
 
 
-def _choose_sheet(
+def reject_sheets(file: str, names: Sequence[str]) -> NoReturn:
+    """Raise the error that the sheets of a workbook cannot be read together."""
+    problem = f"has readings in each of the sheets {format_names(names)}"
+    advice = "save each sheet that is needed as a file of its own"
+    raise InputError([Finding(file, problem, advice)])
+
+
+def _choose_sheets(
     file: str, sheets: list[Sheet], matcher: HeaderMatcher, diagnostics: Diagnostics
-) -> Sheet:
-    """Return the first sheet of a known layout, or else the only one with series or times."""
+) -> list[Sheet]:
+    """Return the first sheet of a known layout, or else those with series or times."""
     if len(sheets) == 1:
-        return sheets[0]
+        return sheets
     stacked = [sheet for sheet in sheets if _layout_of(sheet).shape == "stacked header"]
     dated = [sheet for sheet in sheets if _first_data_row(sheet.rows) is not None]
     longest = max((len(sheet.rows) for sheet in dated), default=0)
     named = [sheet for sheet in sheets if _named_header(sheet, matcher) is not None]
     scores = [matcher.find_header_row(sheet.rows)[1] for sheet in named]
     named = [sheet for sheet, score in zip(named, scores, strict=True) if score == max(scores)]
-    candidates = stacked[:1] or named or [s for s in dated if 20 * len(s.rows) > longest]
-    if len(candidates) > 1:
-        names = format_names(sheet.name for sheet in candidates)
-        advice = "save each sheet that is needed as a file of its own"
-        raise InputError([Finding(file, f"has readings in each of the sheets {names}", advice)])
-    chosen = (candidates or sheets)[0]
-    diagnostics.add_warning(file, f"is read from sheet {chosen.name}; others are not")
+    chosen = stacked[:1] or named or [s for s in dated if 20 * len(s.rows) > longest] or sheets[:1]
+    if len(chosen) < len(sheets):
+        names = format_names(sheet.name for sheet in chosen)
+        diagnostics.add_warning(file, f"is read from sheet {names}; others are not")
     return chosen
 
 
@@ -274,7 +302,7 @@ def _is_units_row(cells: Sequence[str], above: Sequence[str]) -> bool:
 
 def _table(file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics) -> list[Grid]:
     """Locate the header of a table; unfold it if it has a column for each time of day."""
-    rows = sheet.rows
+    rows = _unfold_day_columns(sheet.rows)
     first = _first_data_row(rows)
     if first is None:
         first = _MATCHER.find_header_row(rows)[0] + 1
@@ -308,7 +336,55 @@ def _table(file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics) ->
         units=rows[first - 1][1] if has_units else (),
         has_header=has_header,
     )
-    return [_unfold_days(_stack_blocks(grid), diagnostics)]
+    if lost := [n for n, cells in grid.titles if any(map(is_time, cells)) and _has_number(cells)]:
+        problem = f"is not read because it is above the header{format_more_rows(len(lost) - 1)}"
+        diagnostics.add_warning(f"{file} row {lost[0]}", problem)
+    return [_unfold_days(_stack_blocks(_join_time_parts(grid)), diagnostics)]
+
+
+def _unfold_day_columns(rows: list[NumberedRow]) -> list[NumberedRow]:
+    """Give each cell of a table with a column for each day a row of its own."""
+    for index, ((line, header), (_, below)) in enumerate(pairwise(rows[:HEADER_SEARCH_ROWS])):
+        days = [cell.partition(" (")[0] for cell in header[1:]]
+        is_time_below = _CLOCK.fullmatch(below[0]) or re.fullmatch(r"\d\d?", below[0])
+        if is_time_below and len({*days}) > 2 and all(":" not in d and is_time(d) for d in days):
+            body = rows[index + 1 :]
+            is_clock = below[0].isdecimal() and all(cells[0] != "24" for _, cells in body)
+            times = [cells[0] + ":00" * (is_clock and cells[0].isdecimal()) for _, cells in body]
+            title = "hour" if times[0].isdecimal() else "time"
+            unfolded = [
+                (number, [day, time, "".join(cells[position : position + 1])])
+                for position, day in enumerate(days, 1)
+                for time, (number, cells) in zip(times, body, strict=True)
+            ]
+            value = "value" + header[1].removeprefix(days[0])
+            return [*rows[:index], (line, ["date", title, value]), *unfolded]
+    return rows
+
+
+def _join_time_parts(grid: Grid) -> Grid:
+    """Make a date of columns with the year, month and day, and a time of the hour and minute."""
+
+    def join(grid: Grid, parts: Sequence[int], title: str, form: str) -> Grid:
+        def joined(cells: Sequence[str], text: str) -> list[str]:
+            return [text, *(cell for i, cell in enumerate(cells) if i not in parts)]
+
+        texts = map(form.format, *(grid.columns[position] for position in parts))
+        rows = [(n, joined(cells, text)) for (n, cells), text in zip(grid.rows, texts, strict=True)]
+        units = grid.units and joined(grid.units, "")
+        return replace(grid, header=joined(grid.header, title), rows=rows, units=units)
+
+    first = grid.rows[0][1] if grid.rows else []
+    parts = [
+        i for form in _DATE_PARTS for i, cell in enumerate(grid.header) if form.fullmatch(cell)
+    ]
+    if len(parts) == 3 and not any(map(is_time, first)):
+        grid = join(grid, parts, "date", "{}-{}-{}")
+    for index, (hour, minute) in enumerate(pairwise(map(fold_name, grid.header))):
+        is_pair = hour in ("hr", *TIME_ALIASES["interval"]) and re.fullmatch(r"min(ut\w*)?", minute)
+        if is_pair and ":" not in "".join(first):
+            return join(grid, [index, index + 1], "time", "{}:{:0>2}")
+    return grid
 
 
 def _implied_header(rows: Sequence[list[str]]) -> list[str]:
@@ -375,21 +451,26 @@ def _decimal_hours(header: Sequence[str]) -> dict[int, str]:
 
 def _unfold_days(grid: Grid, diagnostics: Diagnostics) -> Grid:
     """Give each cell of a table with one row for each day a row of its own."""
-    times = {i: cell for i, cell in enumerate(grid.header) if _CLOCK.fullmatch(cell)}
+    titles = [cell.strip("[]") for cell in grid.header]
+    times = {i: cell for i, cell in enumerate(titles) if _CLOCK.fullmatch(cell)}
     times, title = times or _decimal_hours(grid.header), "time"
     if len(times) < _DAY_COLUMNS_MIN:
         matches = {i: _HOUR_NUMBER.fullmatch(cell) for i, cell in enumerate(grid.header)}
         times, title = {i: match[1] for i, match in matches.items() if match}, "hour"
         has_clock = any(":" in cell.removesuffix("T00:00") for _, c in grid.rows[:3] for cell in c)
-        is_day = list(map(int, times.values())) in [
-            [*range(a, b)] for a, b in ((0, 24), (1, 25), (1, 26))
-        ]
+        numbers = list(map(int, times.values()))
+        is_day = numbers in [[*range(first, first + len(numbers))] for first in (0, 1)]
+        is_day &= len(numbers) in (24, 25, 48, 50, 96)
         if has_clock or not is_day or not any(map(is_time, grid.rows[0][1] if grid.rows else ())):
             return grid
-        between = [i for i in range(min(times), max(times)) if i not in times]
-        if any(re.match(r"\d\d?[.,]\d", grid.header[i]) for i in between):
-            return grid  # Parts of hours: the full hours alone would lose their readings.
     keys = list(range(min(times)))
+    others = [i for i in range(len(keys), len(grid.header)) if i not in times]
+    for position in [i for i in others if any(_has_number([cell]) for cell in grid.columns[i])]:
+        if position < max(times):
+            problem = "has numbers, and stands among the times of day without being one"
+            diagnostics.add_error(grid.location(position), problem, "write all times as 02:30")
+        else:
+            diagnostics.add_warning(grid.location(position), "is not read because it is no time")
     for line, cells in grid.rows:
         if any(cells[len(grid.header) :]):
             problem = f"has {len(cells)} cells, the header has {len(grid.header)}"
@@ -489,7 +570,8 @@ def _nem12(file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics) ->
     for line, cells in sheet.rows:
         numbers = [int(cell) if cell.isdecimal() else 0 for cell in [*cells[:9], *[""] * 9]]
         if cells[0] == "200" and numbers[8] in (1, 5, 10, 15, 30, 60):
-            role = {"E": "import", "B": "export"}.get(cells[4][:1], "")
+            if not (role := {"E": "import", "B": "export"}.get(cells[4][:1], "")):
+                diagnostics.add_warning(f"{file} row {line}", f"channel {cells[4]} is not read")
             channel, minutes = [cells[1], role and f"{role} {cells[4]}", cells[7]], numbers[8]
         elif cells[0] == "300" and minutes and len(cells) > 2 + 1440 // minutes:
             flag = cells[2 + 1440 // minutes]

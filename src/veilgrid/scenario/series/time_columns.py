@@ -40,7 +40,7 @@ _START: Final = re.compile(
 _END: Final = re.compile(r"\b(end|ends|ending|endtime|ende|eind\w*|to|until|till|bis|tot|do|fin)\b")
 _METADATA_TIME: Final = re.compile(r"creat|updat|issu|publish|modif|fetch|retriev|intraday")
 _DURATION: Final = re.compile(r"PT(\d+[HMS])+")
-_DATE_ONLY: Final = re.compile(r"[^:]*|.*[T ]00:00(:00(\.0+)?)?Z?")
+_DATE_ONLY: Final = re.compile(r"[^:]*|.*[T ]00:00(:00(\.0+)?)?Z?|.* 12:00 ?AM")
 _WITH_OFFSET: Final = r"\d{4}-.*:\d\d(Z|[+-]\d\d:\d\d)"
 _REGIONS: Final = {
     "Europe/Berlin": "CET CEST MEZ MESZ",
@@ -76,12 +76,15 @@ class TimeColumns:
         Position of the column for each role of :data:`TIME_COLUMNS` that the table has.
     redundant
         Positions of further columns with times or durations.
+    rivals
+        Those of them that also state when a row applies, unless the settings have chosen.
     has_start_times
         True if the header identifies the times as start times.
     """
 
     positions: Mapping[str, int] = field(default_factory=dict)
     redundant: frozenset[int] = frozenset()
+    rivals: Sequence[int] = ()
     has_start_times: bool = False
 
 
@@ -121,9 +124,16 @@ def find_time_columns(
             candidates.setdefault(role, []).append(position)
             redundant.add(position)
     positions = dict(configured) or _choose_columns(candidates, header, sample)
-    label = split_words(header[positions["time"]]) if "time" in positions else ""
-    has_start_times = "time" in configured or "end" in candidates or bool(_START.search(label))
-    return TimeColumns(positions, frozenset(redundant - {*positions.values()}), has_start_times)
+    label = header[positions["time"]] if "time" in positions else ""
+    has_start_times = "time" in configured or "end" in candidates or names_start(label)
+    rivals = [] if configured else [*candidates.get("time", ()), *candidates.get("end", ())]
+    others = frozenset(redundant - {*positions.values()})
+    return TimeColumns(positions, others, rivals, has_start_times)
+
+
+def names_start(label: str) -> bool:
+    """Return whether a header has a word such as ``start``."""
+    return bool(_START.search(split_words(label)))
 
 
 def role_of_header(label: str) -> str:
@@ -138,9 +148,10 @@ def _detect_role(label: str, cells: Sequence[str], *, is_first: bool) -> str:
     if label in ("interval", "end") or 2 * sum(map(is_time, cells)) <= len(cells):
         return role_by_name if cells or label in TIME_COLUMNS or is_first else ""
     is_numeric = all(cell.isdigit() for cell in cells)
-    if is_numeric and not (
-        role_by_name or is_first or re.search("time|date|unix|epoch|start|end", words)
-    ):
+    # The number of a meter may look like a Unix time, but does not advance.
+    is_code = is_numeric and len(cells[0]) in (10, 13) and 4 * len({*cells}) <= len(cells)
+    is_named = role_by_name or re.search("time|date|unix|epoch|start|end", words)
+    if is_numeric and not is_named and (is_code or not is_first):
         return ""
     if _METADATA_TIME.search(words) and not is_first and "last" not in words:
         return "other"
@@ -168,8 +179,7 @@ def _choose_columns(
     # Start times with an offset say more than a time of day beside them, whose zone is unknown.
     times = candidates.get("time", ())
     if any(
-        _START.search(split_words(header[i])) and all_match(i, _WITH_OFFSET) and not is_coarse(i)
-        for i in times
+        names_start(header[i]) and all_match(i, _WITH_OFFSET) and not is_coarse(i) for i in times
     ):
         dated = [i for i in times if not all_match(i, r"\d\d?(:\d\d){1,2}")]
         candidates = {**candidates, "time": dated or times}

@@ -17,6 +17,7 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats, Integers
 from veilgrid.scenario.series.resampling import durations, first_instant
 from veilgrid.scenario.series.settings import Unclear
+from veilgrid.scenario.series.time_columns import NUMBERED_ROW_MINUTES
 from veilgrid.scenario.timestamps import parse_time
 from veilgrid.tables.diagnostics import quote_text
 
@@ -32,6 +33,7 @@ class Fault:
     """An error that matters only if the time from ``instant`` to ``end`` is in the period.
 
     If ``instant`` is NaN, it always matters. ``proposal`` is a setting for ``file`` that helps.
+    A fault ``is_skippable`` if the other rows can be read without its own.
     """
 
     instant: float
@@ -41,6 +43,7 @@ class Fault:
     end: float = -np.inf
     file: str = ""
     proposal: Mapping[str, object] = field(default_factory=dict)
+    is_skippable: bool = False
 
 
 def errors_within(faults: Sequence[Fault], horizon: Horizon) -> list[Unclear]:
@@ -221,6 +224,16 @@ def period_numbers(cells: Sequence[str]) -> Floats:
     matches = {cell: re.fullmatch(r"(?:[^\W\d]+ ?)?(\d{1,6})(?:\.0)?", cell) for cell in set(cells)}
     numbers = {cell: float(match[1]) if match else np.nan for cell, match in matches.items()}
     return np.array([numbers[cell] for cell in cells])
+
+
+def minutes_of_periods(numbers: Floats) -> Floats:
+    """Return the minutes since midnight of numbered periods, or of times such as ``1330``."""
+    last = np.nanmax(numbers, initial=1.0)
+    if last > DAY:
+        minutes = numbers // 100 * 60 + numbers % 100
+        return np.asarray(minutes - np.nanmin(minutes) * (last == 2400))
+    length = min(NUMBERED_ROW_MINUTES, key=lambda minutes: abs(DAY / minutes - last))
+    return np.asarray((numbers - np.nanmin(numbers, initial=1.0)) * length)
 
 
 @dataclass(frozen=True, kw_only=True)

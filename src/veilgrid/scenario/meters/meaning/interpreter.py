@@ -1,5 +1,6 @@
 """Give the series of one table their roles, or raise the questions about them."""
 
+import glob
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import NoReturn
@@ -14,7 +15,7 @@ from veilgrid.scenario.meters.meaning.members import Members
 from veilgrid.scenario.meters.meaning.values import Profile
 from veilgrid.scenario.meters.model import DIRECTIONS, UnclearFlow
 from veilgrid.scenario.meters.settings import FileSettings, advise
-from veilgrid.scenario.series.labels import Label, has_known_word
+from veilgrid.scenario.series.labels import Label, has_known_word, with_any_date
 from veilgrid.scenario.series.settings import Unclear
 from veilgrid.scenario.series.shapes import Grid
 from veilgrid.tables.diagnostics import format_names
@@ -46,15 +47,17 @@ class Interpreter:
         role = role.removesuffix(" export")
         return replace(label, name=name, role=role, sign=sign, part=key, is_declared=True)
 
-    def home(self, series: Sequence[Profile], *, is_own_file: bool) -> dict[Profile, Label]:
-        """Return the roles of one meter's series, or raise the question about them."""
+    def home(
+        self, series: Sequence[Profile], offered: Sequence[Profile], *, is_own_file: bool
+    ) -> dict[Profile, Label]:
+        """Return the roles of one meter's series, or raise the question about all ``offered``."""
         home = Home(series, is_own_file=is_own_file, only_load=self._context.options.only_load)
         if self._settings.direction and len(home.labels) == 1:
             home.doubtful.clear()
         if home.doubtful:
-            self._ask_for_roles(series, home.guess(), home.doubtful[-1])
+            self._ask_for_roles(offered, home.guess(), home.doubtful[-1])
         roles = {column: label.declaration for column, label in home.labels.items()}
-        self._survey({c: roles.get(c, "ignore") for c in series}, is_table=False)
+        self._survey({c: roles.get(c, "ignore") for c in offered}, is_table=False)
         for column, label in home.labels.items():
             if label.role in DIRECTIONS and column.label.name and not column.label.role:
                 problem = f"is read as the {label.role}, because of its values"
@@ -74,6 +77,21 @@ class Interpreter:
         )
         is_table = not any(has_known_word(column.label.text) for column in series)
         raise InputError([Unclear(file, problem, advice, file, {"table": is_table})])
+
+    def ask_for_columns(self, series: Sequence[Profile], problem: str, remedy: str) -> NoReturn:
+        """Raise the question about a file whose headers cannot be relied on."""
+        roles = dict.fromkeys(series, "ignore")
+        for column in sorted(series, key=lambda own: own.label.role not in DIRECTIONS):
+            role = "export" if column.label.role == "export" or column.follows_sun else "import"
+            if role not in roles.values() and not column.is_idle:
+                roles[column] = role
+        self._survey(roles, is_table=False)
+        file, columns = self._grid.file, {column.header: role for column, role in roles.items()}
+        error = self._settings.unclear(
+            file, f"{file} row {self._grid.header_line}", problem, remedy, columns=columns
+        )
+        scope = {"file": with_any_date(glob.escape(file))}
+        raise InputError([replace(error, proposal={**error.proposal, **scope})])
 
     def _ask_for_roles(
         self, series: Sequence[Profile], roles: dict[Profile, str], column: Profile

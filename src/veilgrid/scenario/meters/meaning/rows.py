@@ -24,7 +24,7 @@ from veilgrid.tables.encoding import fold_name
 _CODE_DIGITS_MIN: Final = 7
 _QUANTITIES_MAX: Final = 4
 """In one member's file, this many different cells in a column name quantities, not meters."""
-_COMMODITIES: Final = re.compile(r"gas|water|wasser|m[3³]", re.IGNORECASE)
+_COMMODITIES: Final = re.compile(r"gas|water|wasser|m[3³]|k?varh?|kvah?", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,10 +213,8 @@ class RowGroups:
             label = self.interpreter.declared(cell, labels.parse_label(cell, self.grid.layout))
             if not self.interpreter.is_ignored(cell):
                 series.append(Profile(cell, label, hours, aligned.copy))
-        chosen = {
-            c.header: (own.role, own.sign)
-            for c, own in self.interpreter.home(series, is_own_file=self.around.is_own_file).items()
-        }
+        home = self.interpreter.home(series, series, is_own_file=self.around.is_own_file)
+        chosen = {column.header: (own.role, own.sign) for column, own in home.items()}
         return {cell: chosen.get(cell, ("ignore", 1)) for cell in by_cell}
 
     def _electricity_rows(self) -> Integers:

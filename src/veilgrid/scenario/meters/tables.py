@@ -1,0 +1,48 @@
+"""Make the tables of a meter file ready for its settings: one for all sheets, with headers."""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+from veilgrid.scenario.meters.settings import FileSettings, settings_of
+from veilgrid.scenario.series.shapes import Grid, reject_sheets
+from veilgrid.scenario.series.time_columns import is_time
+from veilgrid.tables.cells import NumberedRow
+
+
+def with_settings(grid: Grid, sections: Sequence[Mapping[str, Any]]) -> tuple[Grid, FileSettings]:
+    """Return a table and its settings, which call a column without a header by its number."""
+    names = [header or f"column {number}" for number, header in enumerate(grid.header, 1)]
+    settings = settings_of(sections, grid.file, names)
+    pairs = zip(names, grid.header, strict=True)
+    return replace(grid, header=[n if n in settings.columns else h for n, h in pairs]), settings
+
+
+def join_sheets(grids: Sequence[Grid]) -> Grid:
+    """Join sheets that continue each other, or else put their columns side by side.
+
+    Headers then begin with the name of their sheet, and the user has to state their roles.
+    """
+    first = grids[0]
+    keys = [[p for p, cells in enumerate(g.columns) if any(map(is_time, cells[:3]))] for g in grids]
+    forms = {(g.layout, *map(g.full_header, own)) for g, own in zip(grids, keys, strict=True)}
+    if len(forms) > 1 or not keys[0]:
+        reject_sheets(first.file, [grid.sheet for grid in grids])
+    header = list(map(first.full_header, keys[0]))
+    rows: dict[tuple[int | str, ...], NumberedRow] = {}
+    for grid, own in zip(grids, keys, strict=True):
+        values = [position for position, title in enumerate(grid.header) if position not in own]
+        seen: Counter[tuple[str, ...]] = Counter()
+        for line, cells in zip(grid.lines.tolist(), zip(*grid.columns, strict=True), strict=True):
+            time = tuple(cells[position] for position in own)
+            seen[time] += 1
+            row = rows.setdefault((seen[time], *time), (line, list(time)))[1]
+            row += [""] * (len(header) - len(row)) + [cells[position] for position in values]
+        header += [f"{grid.sheet} {grid.full_header(position)}" for position in values]
+    stacked = [row for grid in grids for row in grid.rows]
+    is_alike = all((grid.header, grid.units) == (first.header, first.units) for grid in grids)
+    if is_alike and len(rows) > 0.9 * len(stacked):
+        return replace(first, rows=stacked, sheet="")
+    padded = [(line, row + [""] * (len(header) - len(row))) for line, row in rows.values()]
+    return replace(first, header=header, rows=padded, units=(), titles=[])
