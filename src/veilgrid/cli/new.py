@@ -125,7 +125,7 @@ def new(
         )
         return
     click.echo(f"{target}: a {kind} with {len(TEMPLATES[kind].load_kw)} customers on {planned_day}")
-    command = f"init DIR --scenario {folder}" if empty else f"run {folder}"
+    command = f"init DIR --scenario {folder} --alone" if empty else f"run {folder}"
     click.echo(f"next: veilgrid {command}; {folder}/README.md explains the files")
 
 

@@ -36,7 +36,9 @@ _MATCHER: Final = HeaderMatcher(
     TableSchema(required=(), optional=TIME_COLUMNS, aliases=TIME_ALIASES)
 )
 _CLOCK: Final = re.compile(r"\d\d?:\d\d(:00)?( ?[AP]M)?( ?[-–] ?\d\d?:\d\d(:00)?)?")
-_HOUR_NUMBER: Final = re.compile(r"(?:hh?|hour|hora|stunde|period|kwh)?[ _]?0?(\d\d?)", re.IGNORECASE)
+_HOUR_NUMBER: Final = re.compile(
+    r"(?:hh?|hour|hora|stunde|period|kwh)?[ _]?0?(\d\d?)", re.IGNORECASE
+)
 _DATE_PARTS: Final = (
     re.compile(r"year|yr|jahr|jaar|a(ñ|nn?)o|année|år", re.IGNORECASE),
     re.compile(r"month|mo|monat|maand|mese?|mois", re.IGNORECASE),
