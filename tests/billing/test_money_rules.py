@@ -63,10 +63,12 @@ def test_the_json_of_a_bill_is_in_kwh_and_currency():
     assert result["saving_baseline"] == saving_baseline(bill.terms) == BASELINE
     assert result["substation"] == {"difference_kwh": 0.5, "absolute_difference_kwh": 1.5}
     expected = {"drawn_kwh": 30, "received_kwh": 20, "vat": 1.16, "total": 6.96, "due": 6.96}
-    expected |= {"total_alone": 9.6, "saving": 2.64}
+    expected |= {"total_alone": 9.6, "saving": 2.64, "grid_import": 3, "network_fee": 0.4}
     expected["vat_by_rate"] = [{"percent": 20, "is_credit": False, "net": 5.8, "vat": 1.16}]
     assert {key: result["members"][0][key] for key in expected} == expected
-    assert "prepaid" not in result["members"][0]
+    assert not {"prepaid", "flexibility"} & result["members"][0].keys()
+    prepaid = replace(bill.statements[0], advance_cents=500).to_dict()
+    assert (prepaid["prepaid"], prepaid["due"]) == (5, 1.96)
 
 
 @pytest.mark.parametrize(

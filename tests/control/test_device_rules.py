@@ -178,6 +178,7 @@ def test_a_charger_gets_its_rating_even_if_that_is_no_whole_step() -> None:
         pytest.param("modes", "charge", 2.4, LATE, None, id="hysteresis"),
         pytest.param("modes", "normal", 5.0, EXPORT_LIMIT, "charge", id="the highest mode"),
         pytest.param("modes", "normal", -1.0, IMPORT_LIMIT, "hold", id="the lowest mode"),
+        pytest.param("pump", "normal", 1.5, EXPORT_LIMIT, "encourage", id="a limit rounds up"),
         pytest.param("pump", "normal", 3.5, {}, "encourage", id="the nearest mode"),
         pytest.param("pump", "normal", 3.5, {"leeway": Leeway(0, 3.6, 0)}, None, id="overfilling"),
         pytest.param("pump", "encourage", 1.0, IMPORT_LIMIT, "normal", id="an exact match"),
@@ -238,10 +239,10 @@ def test_an_ideal_charger_leaves_no_rest_below_its_minimum(
     assert choose(car, wish_kw, leeway=leeway) == power(expected_kw)
 
 
-def needs_of(device: DeviceState, planned_kwh: float = 0.0, **traits) -> Needs:
+def needs_of(device: DeviceState, planned_kwh: float = 0.0, upper=(2, 0, 2), **traits) -> Needs:
     """Return the needs, in the first of three quarter hours, of a store that holds 1 to 10 kWh.
 
-    The later ones drain 1 and 0.5 kWh, and only in the last can the device run.
+    The later ones drain 1 and 0.5 kWh, and by default the device cannot run in the second.
     """
     store = SimpleNamespace(
         **{"has_window": False, "keeps_up_with_plan": False} | traits,
@@ -251,7 +252,7 @@ def needs_of(device: DeviceState, planned_kwh: float = 0.0, **traits) -> Needs:
         charge_gain=np.full(3, 0.25),
     )
     day = SimpleNamespace(
-        model=SimpleNamespace(stores=[store], upper=np.array([[2.0, 0.0, 2.0]])),
+        model=SimpleNamespace(stores=[store], upper=np.array([upper])),
         policy=SimpleNamespace(values=[SimpleNamespace(levels=[[0.5, 2.0, 5.0]])]),
         base_kw=2.0,
         interval_s=900.0,
@@ -269,6 +270,7 @@ def test_a_thermal_store_holds_heat_for_a_lockout_and_for_the_rest_of_its_pump()
     assert needs_of(pump).floor == pytest.approx(HEAT_RESERVE_FACTOR * (1.1 + 0.25))
     sluggish = device_of("pump", min_off_s=36_000)
     assert needs_of(sluggish).floor == pytest.approx(HEAT_RESERVE_FACTOR + 3)
+    assert needs_of(sluggish, upper=(8, 8, 8)).floor == pytest.approx(3)
 
 
 def test_other_stores_need_the_least_level_or_the_plan_and_their_energy_at_departure() -> None:
