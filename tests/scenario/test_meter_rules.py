@@ -235,3 +235,46 @@ def test_true_answers_to_the_questions_make_every_file_of_readings_readable(seed
         pytest.fail(f"the answers do not help: {sections}")
     kwh[lost] = np.nan
     assert_readings(data, kwh)
+
+
+CODES = [["W"], ["W", "E"], ["w"], ["MW"], ["KW"], ["Wahrer Wert (W)"], ["E", "B"], ["I", "E"]]
+CODE_HEADERS = ["Status", "Zählerstatus", "meter status", "Kennzeichen", "Typ", "flag"]
+TITLES = ["", "Status: W = wahrer Wert", "Lastgang KW 23", "Kunde;W. Huber"]
+
+
+@pytest.mark.parametrize("seed", range(48))
+def test_a_code_decides_neither_the_unit_nor_the_direction_nor_the_meter(seed):
+    rng, kwh = random.Random(seed), readings(seed)
+    frame = export(Verbrauch=kwh)
+    codes = rng.choices(CODES[seed % 8], k=len(frame))
+    frame.insert(rng.randint(1, 2), CODE_HEADERS[seed // 8], codes)
+    text = f"{rng.choice(TITLES)}\n{frame.to_csv(index=False, sep=';')}".lstrip()
+    with pytest.raises(UnclearInput, match="does not state its unit"):
+        read(text, rng.choice(["anna.csv", "anna_KW_23.csv"]), zone=ZONE, tries_settings=False)
+    declared = rng.choice([{"unit": "kWh"}, {"settings": 'unit = "kWh"'}])
+    warnings = []
+    data = read(text, "anna.csv", warnings=warnings, zone=ZONE, **declared)
+    if "W" in codes[0].upper():
+        assert any("may be a code" in warning for warning in warnings) == ("unit" in declared)
+    assert_readings(data, kwh)
+    assert list(data.meters) == ["anna"]
+    assert not data.meters["anna"].export_kwh.any()
+
+
+WATTS = (4000 * readings(0)).round()
+STATED_WATTS = {
+    "header": export(**{"usage [W]": WATTS}).to_csv(index=False),
+    "cells": export(usage=[f"{value:g} W" for value in WATTS]).to_csv(index=False),
+    "column": export(usage=WATTS, Status="E", Maßeinheit="W").to_csv(index=False),
+    "quantity": export(value=WATTS, kind="Import (W)").to_csv(index=False),
+    "title": "Einheit,W\n" + export(usage=WATTS, Status="W").to_csv(index=False),
+}
+
+
+@pytest.mark.parametrize("place", STATED_WATTS)
+@pytest.mark.parametrize("unit", ["", "W", "kWh"])
+def test_a_stated_unit_is_used_and_a_contradicting_option_is_reported(place, unit):
+    warnings = []
+    data = read(STATED_WATTS[place], "anna.csv", warnings=warnings, zone=ZONE, unit=unit)
+    assert_readings(data, readings(0))
+    assert any(warning.startswith("--unit: is kWh") for warning in warnings) == (unit == "kWh")

@@ -108,6 +108,7 @@ class _Candidate:
 def unit_of_file(file: InputFile) -> str:
     """Return the unit that its caller gave a file, or else the one that its name contains."""
     name = re.sub(r"(?i)(?<![\d_.-])[ _-]?\d{1,3}([.,]\d)? ?kw\b", "", file.name.rpartition("/")[2])
+    name = re.sub(r"KW[ _-]\d\d?(?!\d)", "", name)  # This is a calendar week.
     parts = re.split(r"[\W_]+", name)[1:]
     units = {meter_unit(part) for part in parts if part != "W"} - {""}
     return meter_unit(file.unit) or (units.pop() if len(units) == 1 else "")
@@ -273,10 +274,16 @@ class TableReader:
             return size_unit
         if not (unit or self._columns.is_table or re.search(r"\d\W*[kM]?W", grid.header[position])):
             unit = unit_within(grid.header[position])
-        if not unit and options.default_unit:
+        is_stated = self._columns.title.unit or grid.layout.unit
+        possible = None if is_stated else self._columns.possible_unit()
+        if unit and possible and unit != possible[0]:
+            problem = f"is read in {unit}, because {possible[0]} in {possible[1]} may be a code"
+            advice = "to confirm or correct that, " + advise(grid.file, 'unit = "..."')
+            self._diagnostics.add_warning(grid.file, problem, advice)
+        if not (unit or possible) and options.default_unit:
             problem = f"states no unit and is read in {options.default_unit}"
             self._diagnostics.add_warning(grid.file, problem, UNIT_ADVICE)
-        elif not unit and self._is_plainly_kwh():
+        elif not (unit or possible) and self._is_plainly_kwh():
             problem = "states no unit and is read in kWh, because no other unit fits its values"
             self._diagnostics.add_warning(grid.file, problem, UNIT_ADVICE)
         elif not unit and values.any():
@@ -285,6 +292,8 @@ class TableReader:
             is_log = (self._times.clock[self._times.is_dated] % 1 != 0).mean() > 0.5
             proposal = {"unit": ("W" if is_log else "Wh") if is_large else "kWh"}
             problem = "does not state its unit"
+            if possible:
+                problem += f"; {possible[0]} in {possible[1]} may be a code"
             raise InputError([Unclear(grid.file, problem, advice, grid.file, proposal)])
         return unit or options.default_unit or "kWh"
 

@@ -361,15 +361,29 @@ class Columns:
         return self.units(0) is not None
 
     def units(self, position: int) -> Sequence[str] | None:
-        """Return the cells of the column that holds the unit of a column's rows, if any."""
+        """Return the cells of the column that holds the unit of a column's rows, if any.
+
+        It is headed as a unit, or has a cell that can be nothing else.
+        """
         candidates = [
             other
             for other, texts in self._texts.items()
-            if any(map(labels.unit_of_cell, texts[:9]))
+            if any(labels.unit_of_cell(text) and labels.states_unit(text) for text in texts[:9])
             or (texts and labels.UNIT_COLUMN.fullmatch(split_words(self._grid.header[other])))
         ]
         following = [other for other in candidates if other > position]
         return self._cells[(following or candidates)[0]] if candidates else None
+
+    def possible_unit(self) -> tuple[str, str] | None:
+        """Return a symbol among the cells or titles that may be a unit or a code, and its place."""
+        for position, texts in self._texts.items():
+            if symbol := next(filter(None, map(labels.unit_of_cell, texts[:9])), ""):
+                return symbol, f"the column {self._grid.header[position]}"
+        for line, cells in self._grid.titles:
+            symbol = labels.unit_within(text := " ".join(cells))
+            if symbol and not labels.is_certain_unit(text):
+                return symbol, f"row {line}"
+        return None
 
     def marked(self, position: int) -> tuple[NDArray[np.bool_], ...]:
         """Return the rows whose status is estimated, no consumption, and invalid."""
@@ -447,7 +461,8 @@ def _read_titles(grid: Grid, skipped: str = "") -> Label:
             phrases += [f"{key} {value}" for key, value in zip(keys, values, strict=False)]
     directions = [text for text in phrases if _DIRECTION_TITLE.search(split_words(text))]
     roles = {labels.role_of(re.sub(skipped, "", text)) for text in directions or phrases} - {""}
-    units = {labels.unit_within(text) for text in phrases if not re.search(r"\d\s*kW", text)} - {""}
+    stated = [t for t in phrases if labels.states_unit(t) and not re.search(r"\d\s*kW", t)]
+    units = {labels.unit_within(text) for text in stated} - {""}
     point = METERING_POINT.search(" ".join(phrases))
     return Label(
         " ".join(directions),

@@ -27,7 +27,7 @@ from veilgrid.scenario.meters.files import MeterFiles, MeterSource
 from veilgrid.scenario.meters.model import DIRECTIONS, MeterData, MeterOptions
 from veilgrid.scenario.meters.naming import group_by_meter
 from veilgrid.scenario.meters.questions import Section, UnclearInput, questions_of, try_proposals
-from veilgrid.scenario.meters.settings import FileSettings, read_sections
+from veilgrid.scenario.meters.settings import FileSettings, advise, read_sections
 from veilgrid.scenario.meters.tables import join_sheets, with_settings
 from veilgrid.scenario.series.labels import meter_unit
 from veilgrid.scenario.series.shapes import Grid, read_grids
@@ -221,17 +221,32 @@ def _paused_garbage_collector() -> Iterator[None]:
 
 
 def _read_file(file: InputFile, sections: Sequence[Section], context: Context) -> list[Channel]:
-    unit, option = unit_of_file(file), meter_unit(context.options.unit)
-    if unit and option and unit != option:
-        problem = f"is {option}, but is not used because the name of {file.name} states {unit}"
-        context.diagnostics.add_warning("--unit", problem, "rename the file if its name is wrong")
+    unit = unit_of_file(file)
     channels = []
     grids = read_grids(file, context.diagnostics)
     for table in [join_sheets(grids)] if grids[0].sheet else grids:
         grid, settings = with_settings(table, sections)
         context.headers[file.name] = Survey(grid.header)
         channels += TableReader(grid, unit, settings, context).channels()
+    _report_unused_unit(file.name, channels, context)
     return channels
+
+
+def _report_unused_unit(file: str, channels: Sequence[Channel], context: Context) -> None:
+    """Warn if a file states another unit than the user has given, and is read in its own."""
+    for channel in channels:
+        setting, stated = meter_unit(channel.settings.unit), channel.label.unit
+        given = setting or meter_unit(context.options.unit)
+        if not given or given == stated:
+            continue
+        if setting:
+            where, advice = "the setting unit", "remove the setting, or the units from the cells"
+        else:
+            override = advise(file, f'unit = "{given}"')
+            where, advice = "--unit", f"if the file is wrong, {override}"
+        problem = f"is {given}, but is not used because {file} states {stated}"
+        context.diagnostics.add_warning(where, problem, advice)
+        return
 
 
 def _check_options(options: MeterOptions, diagnostics: Diagnostics) -> tzinfo | None:

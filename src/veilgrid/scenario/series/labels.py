@@ -94,7 +94,10 @@ IDENTIFIER: Final = re.compile(
     r"metering ?point\w*|meternummer|cups|cpe|prm|pod|nmi|contador|anlage\w*|kunde\w*|mitglied|"
     r"teilnehmer|account|contract|serial|tenant|flat)\b"
 )
-UNIT_COLUMN: Final = re.compile(r"units?|eenheid|(mess)?einheit|unité|uom|unit of measure\w*")
+UNIT_COLUMN: Final = re.compile(
+    r"units?|eenheid|(mess|maß|mass)?einheit|unit[eéaà]|unidade?|enhe[dt]|uom|unit of measure\w*"
+)
+_CERTAIN_UNIT: Final = re.compile(r"(?<![^\W_])(kW|[Ww]h)(?![^\W_])|(?i:[kmg][ _]?wh|kilowatt)")
 NO_CONSUMPTION: Final = re.compile(
     r"geen verbruik|no consumption|pas de consommation|kein verbrauch", re.IGNORECASE
 )
@@ -233,8 +236,7 @@ def names_plant(text: str) -> bool:
 def names_quantity(text: str) -> bool:
     """Return whether a header has a word such as ``energy``, and no number as a meter may have."""
     words = split_words(text).split()
-    has_word = any(_QUANTITY.fullmatch(word) or _BATTERY.fullmatch(word) for word in words)
-    return has_word and not any(map(str.isdigit, words))
+    return _has_quantity(words) and not any(map(str.isdigit, words))
 
 
 def is_nameless(label: Label) -> bool:
@@ -296,6 +298,32 @@ def unit_of_cell(cell: str) -> str:
     """Return the unit that a cell is, or that it ends with, as ``Import (kW)`` and ``pv_wh`` do."""
     is_marked = cell.endswith((")", "]")) or bool(re.search(r"_k?wh?$", cell))
     return meter_unit(cell) or (split_unit(cell).unit if is_marked else "")
+
+
+def is_certain_unit(text: str) -> bool:
+    """Return whether a text has a spelling that is nothing but a unit, such as ``kWh``."""
+    return bool(_CERTAIN_UNIT.search(text))
+
+
+def states_unit(text: str) -> bool:
+    """Return whether the unit in a cell or a title can be nothing else.
+
+    ``W`` is also the status of a true value, and ``KW`` a calendar week. Such a symbol needs a word
+    for a unit or a quantity before it, as in ``Unit: W``, ``values in W`` or ``Import (W)``.
+    """
+    if is_certain_unit(text):
+        return True
+    symbol = re.search(r"(?i)(?<![^\W_])[kmg]?wh?(?![^\W_]|\.| ?=| \d\d?\b)", text)
+    before = text[: symbol.start()] if symbol else ""
+    words = split_words(before).split()
+    if QUALITY.search(" ".join(words)):
+        return False
+    is_announced = words[-1:] == ["in"] or any(map(UNIT_COLUMN.fullmatch, words))
+    return is_announced or bool(role_of(before)) or names_plant(before) or _has_quantity(words)
+
+
+def _has_quantity(words: Collection[str]) -> bool:
+    return any(_QUANTITY.fullmatch(word) or _BATTERY.fullmatch(word) for word in words)
 
 
 def split_unit(header: str) -> Label:

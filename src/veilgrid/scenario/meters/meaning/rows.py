@@ -76,7 +76,7 @@ class RowGroups:
         others = [
             p for p in texts if texts[p] and not labels.QUALITY.search(split_words(header[p]))
         ]
-        keys = [p for p in texts if texts[p] and labels.IDENTIFIER.search(split_words(header[p]))]
+        keys = [p for p in others if labels.IDENTIFIER.search(split_words(header[p]))]
         registers = [
             position
             for position in others
