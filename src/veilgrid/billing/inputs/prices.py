@@ -109,7 +109,8 @@ def read_price_terms(
         diagnostics.add_error("--community-price", problem, "leave out one of them")
     elif rule and not any(fields["buy"] + fields["sell"]):
         problem = f"is {rule}, which follows from the grid's buying and selling prices"
-        diagnostics.add_error("--community-price", problem, "give them with --tariff")
+        advice = "give them with --tariff, or as fixed prices with --buy and --sell"
+        diagnostics.add_error("--community-price", problem, advice)
     elif not community_price and "price" not in rates:
         advice = f'give a price such as "0.12 {currency}/kWh", clearing, dynamic or mean'
         diagnostics.add_error("--community-price", "is missing", advice)
