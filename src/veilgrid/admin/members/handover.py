@@ -92,6 +92,7 @@ def admit_party(
         return admission
     check_unused(name, issued, now_s)
     state = host.expected_state()
+    _check_address(state, entries[0])
     change = successor_change(state, request, _party_to_hand_over(host, state))
     # This comes first, because the process may stop while it waits for the log.
     save_issued(folder, name, replace(issued, used_by=key))
@@ -155,6 +156,15 @@ def _check_name(host: Host, state: LogState, organisation: str) -> None:
     if organisation in taken | used_names(host.folder) or is_invited_member:
         problem = "is or was the name of a member or of an organisation with a party"
         raise InputError([Finding(organisation, problem, "choose another name")])
+
+
+def _check_address(state: LogState, party: ProcessEntry) -> None:
+    """Reject an address that is in use. The leaving party still needs its own for a day."""
+    for entry in state.charters[-1].charter.processes:
+        if (entry.host, entry.port) == (party.host, party.port):
+            problem = f"is taken already by {entry.node}"
+            advice = "repeat the command with another --base-port"
+            raise InputError([Finding(f"{party.host}:{party.port}", problem, advice)])
 
 
 def _party_to_hand_over(host: Host, state: LogState) -> str:

@@ -91,7 +91,10 @@ class JoiningDesk:
             response = Response(signature, error="the request is malformed")
         except VeilgridError as error:
             is_temporary = isinstance(error, Unreachable)
-            response = Response(signature, error=str(error), is_temporary=is_temporary)
+            # The other side shows this within one line of its own error.
+            reasons = error.findings if isinstance(error, InputError) else (error,)
+            text = "; ".join(map(str, reasons))
+            response = Response(signature, error=text, is_temporary=is_temporary)
         return msgspec.msgpack.encode(sign(response, self._signer))
 
     def _handle(self, signed: Signed) -> bytes:
