@@ -174,6 +174,8 @@ def test_enter_chooses_the_safe_answers_and_a_wrong_answer_is_asked_again(interv
         "There are no fees.",
         "There is a bill for each month, which adds 19 % VAT.",
         "Each member pays its own supplier for energy from the grid.",
+        "Energy from the grid costs 0.17 to 0.4 EUR/kWh before VAT, by the scenario's tariff.",
+        "Feed-in earns 0.08 EUR/kWh before VAT, by the scenario's tariff.",
         "The computing parties are run by dso (4).",
         "dso alone could read the members' plans and readings.",
         "dso sees every statement, and any meter files that it receives.",
@@ -246,3 +248,11 @@ def test_rules_that_cannot_apply_are_rejected(run_init, tmp_path):
         with pytest.raises(InputError, match=problem):
             run_init(*options)
     assert not (tmp_path / "dso").exists()
+
+
+def test_the_terms_explain_clearing_and_name_no_tariff_that_a_source_replaces(interview):
+    options = ("--alone", *GIVEN, "--community-price", "clearing", "--prices", "gone.csv")
+    terms = interview(*options, answers=["none", "y"]).output.split("The terms of n:")[1]
+    assert "about the feed-in price while the community has a surplus" in terms
+    assert "Feed-in earns 0.08 EUR/kWh" in terms
+    assert "Energy from the grid costs" not in terms

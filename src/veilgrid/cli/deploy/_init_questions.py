@@ -216,9 +216,10 @@ class _Interview:
         self._ask(
             "community_price",
             "What do members pay each other for shared energy? `dynamic` lies between the grid's "
-            "buying and selling prices, and rewards shifting. `clearing` suits a community "
-            "with many batteries or cars under live control. You can also give `mean`, or a "
-            f"fixed price such as 0.12 {self._currency}/kWh.",
+            "buying and selling prices, and rewards shifting. `clearing` is about the feed-in "
+            "price while the community has a surplus, and about the grid's price while it does "
+            "not; it suits many batteries or cars under live control. You can also give `mean`, "
+            f"or a fixed price such as 0.12 {self._currency}/kWh.",
             "Price of shared energy",
             default="dynamic",
             parse=self._parse_price,

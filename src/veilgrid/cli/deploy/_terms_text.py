@@ -1,25 +1,45 @@
 """A community's terms in plain words, for whoever founds it or joins it on the command line."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from veilgrid.admin.members.descriptions import printable
 from veilgrid.admin.terms import Prices, Terms
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.scenario import Scenario
 
 _PRICE_RULES: Final = {
     "dynamic": "a varying price between the grid's selling and buying prices",
-    "clearing": "the price at which the community's supply and demand balance",
+    "clearing": "the clearing price",
     "mean": "the mean of the grid's selling and buying prices",
 }
+_CLEARING_TEXT: Final = (
+    "Shared energy costs about the feed-in price while the community has a surplus, and about "
+    "the grid's price while it does not."
+)
 
 
-def terms_text(terms: Terms) -> str:
+def terms_text(terms: Terms, tariff_lines: Iterable[str] = ()) -> str:
     """Return a heading and one line for each statement."""
     lines = list(_price_lines(terms.prices)) if terms.prices else ["The community sends no bills."]
+    lines += tariff_lines
     lines += _trust_lines(terms)
     lines.append(f"New rules start {terms.notice_days} days after their approval.")
     lines.append(f"Contact: {terms.contact or 'none is stated'}")
     return "\n  ".join(map(printable, [f"The terms of {terms.community}:", *lines]))
+
+
+def describe_tariff(scenario: Scenario, *, has_price_source: bool) -> Iterator[str]:
+    """Yield the grid's prices that a new community takes from its scenario."""
+
+    def price_range(per_mwh: Floats) -> str:
+        ends = (f"{price / 1e3:.4g}" for price in (per_mwh.min(), per_mwh.max()))
+        return f"{' to '.join(dict.fromkeys(ends))} {scenario.currency}/kWh"
+
+    origin = "before VAT, by the scenario's tariff"
+    if not has_price_source:
+        yield f"Energy from the grid costs {price_range(scenario.buy)} {origin}."
+    yield f"Feed-in earns {price_range(scenario.sell)} {origin}."
 
 
 def _price_lines(prices: Prices) -> Iterator[str]:
@@ -28,6 +48,8 @@ def _price_lines(prices: Prices) -> Iterator[str]:
     if prices.price_rule:
         price = _PRICE_RULES.get(prices.price_rule, f"the {prices.price_rule} price")
     yield f"Members pay each other {price} for shared energy."
+    if prices.price_rule == "clearing":
+        yield _CLEARING_TEXT
     fees = []
     if prices.network_fee_per_kwh:
         fees.append(f"{prices.network_fee_per_kwh:g} {currency} for each shared kWh that it gets")

@@ -42,7 +42,7 @@ from veilgrid.cli.deploy._init_questions import (
     is_attended,
     unstated_vat,
 )
-from veilgrid.cli.deploy._terms_text import terms_text
+from veilgrid.cli.deploy._terms_text import describe_tariff, terms_text
 from veilgrid.cli.deploy.charter import pack_bundles
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.community.deployment_file import (
@@ -485,7 +485,7 @@ def _create(
     if uses_mpc(scheme):
         _warn_small_groups(loaded)
     if community_price:
-        _show_community(folder)
+        _show_community(folder, loaded, has_price_source=prices not in ("", FIXED_TARIFF))
     return 0
 
 
@@ -522,7 +522,7 @@ def _warn_too_few_hosts(spec: scaffold.DeploymentSpec, requested: list[ProcessEn
         )
 
 
-def _show_community(folder: Path) -> None:
+def _show_community(folder: Path, scenario: Scenario, *, has_price_source: bool) -> None:
     """Print the next steps of a new community, and end with its terms."""
     host = Host.open(folder)
     ports = [process.me.port for process in host.processes if process.me.port]
@@ -533,7 +533,8 @@ def _show_community(folder: Path) -> None:
     )
     click.echo(f"until then, you can remove {folder} and found the community on other terms\n")
     state = host.state()
-    click.echo(terms_text(community_terms(state, state.today)))
+    tariff = describe_tariff(scenario, has_price_source=has_price_source)
+    click.echo(terms_text(community_terms(state, state.today), tariff))
 
 
 def _next_day(
