@@ -4,7 +4,7 @@ import json
 import shutil
 import socket
 from collections.abc import Iterator
-from datetime import date
+from datetime import UTC, date, datetime
 from pathlib import Path
 
 import msgspec
@@ -13,6 +13,7 @@ import pytest
 from tests.support.changing_community import ChangingCommunity
 from tests.support.community import veilgrid
 from tests.support.free_ports import free_ports
+from tests.support.web_client import application, get
 from veilgrid.admin.members.handover import delete_party, retired_parties
 from veilgrid.admin.members.host import Host
 from veilgrid.admin.members.invitations import decode_invitation
@@ -26,6 +27,7 @@ from veilgrid.community.log.records import Approve, Rejection, Report
 from veilgrid.community.settings import DAILY_INPUTS_PORT_OFFSET
 from veilgrid.errors import InputError, SetupError
 from veilgrid.node.supervise import check_not_restored, run_host
+from veilgrid.web.processes import ProcessMonitor
 
 
 @pytest.fixture(scope="module")
@@ -85,7 +87,7 @@ def test_an_invitation_gives_one_party_to_whoever_makes_the_keys(club: ChangingC
         join_with_invitation(club.home / "town", decode_invitation(token))
     with pytest.raises(InputError, match="--host: is needed"):
         club.join("town", token)
-    with pytest.raises(InputError, match="is taken already"):
+    with pytest.raises(InputError, match=r"rejected: [\d.:]+ is taken already .*--base-port"):
         take_over(club, "town", token, Host.open(club.dso).main.me.port)
     assert take_over(club, "town", token, 4001)["status"] == "approved"
     assert "town-party takes over on 2026-10-07" in veilgrid(
@@ -96,6 +98,12 @@ def test_an_invitation_gives_one_party_to_whoever_makes_the_keys(club: ChangingC
     newcomer = Host.open(club.home / "town").main.me
     assert club.state("dso").charters[-1].charter.parties[-1] == newcomer
     assert not list(club.dso.glob("keys/town*"))
+    for day, is_announced in ((6, True), (7, False)):
+        clock = datetime(2026, 10, day, 12, tzinfo=UTC).timestamp
+        app = application(club.dso, watch=ProcessMonitor(club.dso), clock=clock)
+        (page,) = get(app, "/operator")
+        assert ("town runs a computing party from" in page.text) == is_announced
+        assert "Next bill from Tue 3 Nov" in page.text  # It waits 48 hours for late readings.
 
 
 def test_handovers_go_one_at_a_time_and_the_old_party_stays_while_it_is_needed(

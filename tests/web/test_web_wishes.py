@@ -217,7 +217,13 @@ def test_a_suppliers_prices_from_the_page_are_those_of_the_next_plan(folder):
     assert "implausibly high" in (page := house.set("supplier", 422, buy="310"))
     assert 'value="310"' in page
     assert not internals(page)
-    page = house.set("supplier", buy="31,5", sell="1", sell_kind="minus", **night)
+    for euros in ({"buy": "0.32"}, {"sell": "0.32"}, night | {"night": "0.32"}):
+        page = house.set("supplier", 422, **{"buy": "32", "sell": "8"} | euros)
+        assert "For 0.32 EUR/kWh, enter 32." in page
+        assert "are saved" not in page
+    assert load_supplier_prices(house.settings) == {}
+    page = house.set("supplier", buy="31,5", sell="0.5", sell_kind="minus", **night)
+    assert "The prices below are saved." in page
     assert all(text in page for text in ('value="31.5"', 'value="21"', '"minus" selected'))
     plan(house.settings, later := DAY + timedelta(2))
     prices = house.browser.get(f"/api/member?day={later}").json()["measured_day"]["price_per_kwh"]

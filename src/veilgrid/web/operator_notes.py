@@ -1,14 +1,17 @@
-"""What the operator's page needs to put English messages into the reader's language.
+"""What the operator's page shows beyond its JSON.
 
-The JSON of that page has only the messages themselves.
+These are the codes that put English messages into the reader's language, and coming dates.
 """
 
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from typing import NamedTuple
 
 from veilgrid.community.billing.bill_status import RunStatus, status_path
+from veilgrid.community.billing.periods import period_of, recent_periods
+from veilgrid.community.log.view import LogState
 from veilgrid.community.settings import Settings
 from veilgrid.i18n.notices import Notice
 from veilgrid.report.bill_warnings import summarise_warnings
@@ -24,12 +27,24 @@ class ServiceProblem(NamedTuple):
     text: str
 
 
+class NewParty(NamedTuple):
+    """An organisation whose computing party is approved, and its first day."""
+
+    organisation: str
+    start: str
+
+
 @dataclass(frozen=True)
 class OperatorNotes:
-    """The problems of the operator's services, and the notices of each billing run's detail."""
+    """The problems of the operator's services, the notices of each billing run, and coming dates.
+
+    ``next_bill_day`` is the day on which the wait for late readings ends; empty without billing.
+    """
 
     services: Sequence[ServiceProblem]
     run_notices: Mapping[str, Sequence[Notice | str]]
+    next_bill_day: str
+    new_parties: Sequence[NewParty]
 
     def of_bill(self, warnings: Sequence[str]) -> dict[Notice, list[str]]:
         """Return sentences about a bill, each with the English messages that it stands for."""
@@ -55,4 +70,31 @@ def operator_notes(host: HostFiles, processes: Sequence[Process]) -> OperatorNot
             is_failure = index < len(health.failed_services)
             services.append(ServiceProblem(re.sub(r"_[\d-]+$", "", name), is_failure, text))
     statuses = run_statuses(host, operator)
-    return OperatorNotes(services, {status.detail: status.notices for status in statuses})
+    log = host.log_state(operator)
+    return OperatorNotes(
+        services,
+        {status.detail: status.notices for status in statuses},
+        _next_bill_day(operator, log, host.now),
+        _new_parties(log, host.now.date().isoformat()) if log else [],
+    )
+
+
+def _next_bill_day(operator: Settings, log: LogState | None, now: datetime) -> str:
+    if not operator.deployment.has_services:
+        return ""
+    periods = [period_of(operator.deployment, now.date())]
+    if log is not None and log.is_founded:
+        periods = [own for own in recent_periods(log, now.date()) if str(own.end) > log.founded_day]
+    coming_s = [own.due_s(0) for own in periods if own.due_s(0) > now.timestamp()]
+    return datetime.fromtimestamp(min(coming_s), now.tzinfo).date().isoformat() if coming_s else ""
+
+
+def _new_parties(log: LogState, today: str) -> list[NewParty]:
+    known = {party.verify_key for party in log.charter_on(today).parties}
+    new_parties = []
+    for item in log.upcoming_charters(today):
+        for party in item.charter.parties:
+            if party.verify_key not in known:
+                known.add(party.verify_key)
+                new_parties.append(NewParty(party.organisation or party.node, item.start_day))
+    return new_parties

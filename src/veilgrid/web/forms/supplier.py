@@ -13,6 +13,7 @@ from veilgrid.billing.terms_input import currency_of, parse_amount, price_max
 from veilgrid.community.settings import Settings
 from veilgrid.home.supplier_prices import SupplierPrices, load_supplier_prices, save_supplier_prices
 from veilgrid.i18n.notices import make_notice
+from veilgrid.scenario.tariff.formula import UNUSUAL_PRICE_PER_KWH
 from veilgrid.web.forms.fields import form_error, number_of, text_of
 
 FIELDS: Final = ("buy", "buy_kind", "sell", "sell_kind", "night", "night_from", "night_to")
@@ -42,14 +43,16 @@ def supplier_fields(process: Settings, site: str) -> Mapping[str, str]:
 def save_supplier_fields(process: Settings, site: str, form: FormData) -> None:
     """Store the prices of a form. An empty price is that of the community's tariff."""
 
-    def amount(name: str) -> str:
+    def amount(name: str, *, is_fixed: bool = True) -> str:
         label = make_notice("field_price", "A price")
         cents = number_of(form, name, label, 100 * price_max(_currency(process)))
+        if is_fixed:
+            _check_cents(cents, _currency(process), is_feed_in=name == "sell")
         return f"{cents / 100:.6f} {_currency(process)}/kWh"
 
     def price(side: str) -> str:
         prefix = _PREFIXES.get(text_of(form, f"{side}_kind"), "")
-        return prefix + amount(side) if text_of(form, side) else ""
+        return prefix + amount(side, is_fixed=not prefix) if text_of(form, side) else ""
 
     buy = price("buy")
     if text_of(form, "night"):
@@ -64,6 +67,22 @@ def save_supplier_fields(process: Settings, site: str, form: FormData) -> None:
             )
         buy += f"; {start}-{end} {amount('night')}"
     save_supplier_prices(process, site, SupplierPrices(buy, price("sell")))
+
+
+def _check_cents(cents: float, currency: str, *, is_feed_in: bool) -> None:
+    """Reject a price that is plausible only in whole units, such as 0.32 for 32 cents."""
+    lowest = 1.0 if is_feed_in else UNUSUAL_PRICE_PER_KWH.get(currency, 1.0)
+    if 0.0 < cents < lowest:
+        raise form_error(
+            make_notice(
+                "supplier_price_low",
+                "{price:g} ct/kWh is implausibly low. For {price:g} {currency}/kWh, enter "
+                "{cents:g}.",
+                price=cents,
+                currency=currency,
+                cents=100 * cents,
+            )
+        )
 
 
 def _currency(process: Settings) -> str:

@@ -32,6 +32,7 @@ def member_page(request: Request, view: MemberView, status: int = 200, **context
         if process.deployment.gate_closure_time:
             supplier = host.try_read(host.folder, lambda _: supplier_fields(process, view.site))
             view.problems.extend(host.problems)
+    context["has_saved_prices"] = request.query_params.get("saved") == "prices"
     return render_page(request, "member.html.j2", view, status, supplier=supplier, **context)
 
 
@@ -47,15 +48,17 @@ def change_wishes(request: Request, form: FormData) -> Response:
     host, processes = host_state(request, "site")
     view = member_view(host, processes, text_of(form, "site"))
     process, context = _process_of(host, view.site), dict[str, Any]()
+    address = f"member?{urlencode({'site': view.site})}"
     try:
         if text_of(form, "action") == "supplier":
             context["form_values"] = {name: text_of(form, name) for name in FIELDS}
             save_supplier_fields(process, view.site, form)
+            address += "&saved=prices#supplier"
         else:
             _save_wishes(host, process, view, form)
     except VeilgridError as error:
         return member_page(request, view, 422, problems=findings_of(error), **context)
-    return RedirectResponse(f"member?{urlencode({'site': view.site})}", 303)
+    return RedirectResponse(address, 303)
 
 
 def _process_of(host: HostFiles, site: str) -> Settings:

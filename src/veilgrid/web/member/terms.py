@@ -168,6 +168,12 @@ def _shared_price(prices: Prices, language: str) -> Notice | str:
         return format_price(language, prices.price_per_kwh, prices.currency)
     if prices.price_rule == "mean":
         return make_notice("term_price_mean", "Halfway between the grid's buying and selling price")
+    if prices.price_rule == "clearing":
+        return make_notice(
+            "term_price_clearing",
+            "About the feed-in price while the community has a surplus, and about the grid's "
+            "price while it does not",
+        )
     return make_notice(
         "term_price_dynamic", "Between the grid's buying and selling price, by supply and demand"
     )
