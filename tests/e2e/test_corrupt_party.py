@@ -6,11 +6,10 @@ is deterministic; keys and masks come from system randomness, as in every deploy
 """
 
 import json
-import multiprocessing
-import os
 import re
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,11 +17,11 @@ import msgspec
 import numpy as np
 import pytest
 
-from tests.support import forked_command
 from tests.support.community import veilgrid
 from tests.support.forked_command import ForkedCommand
 from tests.support.free_ports import free_ports
 from tests.support.small_day import LIGHT, small_day, small_scenario
+from veilgrid.cli import main
 from veilgrid.community.settings import read_settings
 from veilgrid.control.bid import standalone_plan
 from veilgrid.coordination.baselines import plan_central
@@ -48,7 +47,7 @@ FAILED_CHECKS = {
 """The reason for the abort, by the label of the rounds in which the shares are wrong."""
 
 
-def _run_party(log: Path, arguments: list[str], environment: dict[str, str], label: str) -> None:
+def _run_party(label: str, arguments: list[str]) -> None:
     """Run the command line, and flip one bit of each broadcast in the rounds with this label.
 
     One of four parties also prints why it aborts an attempt, which its own log does not say.
@@ -71,20 +70,7 @@ def _run_party(log: Path, arguments: list[str], environment: dict[str, str], lab
         if label:
             patch.setattr(Party, "_send_round", send_wrong_share)
         patch.setattr(EliminationParty, "_on_aborted", print_abort)
-        forked_command._run(log, arguments, environment)
-
-
-class PartyCommand(ForkedCommand):
-    """A party's process, which is honest if ``label`` is empty."""
-
-    def __init__(self, log: Path, *arguments: object, label: str) -> None:
-        self._log = log
-        log.touch()
-        words = [str(argument) for argument in arguments]
-        self._process = multiprocessing.get_context("forkserver").Process(
-            target=_run_party, args=(log, words, dict(os.environ), label)
-        )
-        self._process.start()
+        main(arguments)
 
 
 @dataclass(frozen=True)
@@ -138,7 +124,8 @@ def plan_one_day(home: Path, party_count: int, label: str = "") -> FinishedRun:
             node = settings.stem
             command = (home / f"{node}.log", "node", settings, "--rehearse", 1, "--linger", 2)
             if node.startswith("party"):
-                running[node] = PartyCommand(*command, label=label if node == CORRUPT else "")
+                run = partial(_run_party, label if node == CORRUPT else "")
+                running[node] = ForkedCommand(*command, run=run)
             else:
                 running[node] = ForkedCommand(*command)
         exit_codes = {node: process.wait() for node, process in running.items()}
