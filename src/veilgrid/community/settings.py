@@ -10,7 +10,7 @@ import hashlib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -41,6 +41,7 @@ from veilgrid.community.deployment_file import (
     unsupported_format,
 )
 from veilgrid.community.gate_closure import PlanningRun
+from veilgrid.community.mqtt_prefixes import DISCOVERY_PREFIX, TOPIC_PREFIX
 from veilgrid.community.state import Disk, StateStore
 from veilgrid.errors import ConfigError, Finding, InputError, SetupError
 from veilgrid.machine import NodeId
@@ -87,8 +88,6 @@ __all__ = [
     "read_settings",
 ]
 
-TOPIC_PREFIX: Final = "veilgrid"
-DISCOVERY_PREFIX: Final = "homeassistant"
 OldCharterReader = Callable[[DeploymentFile, Mapping[str, bytes]], bytes]
 """Returns the encoded values of a charter's settings and files; empty if it cannot read them."""
 

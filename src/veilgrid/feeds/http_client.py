@@ -11,11 +11,13 @@ from collections.abc import Mapping
 from contextlib import suppress
 from email.utils import parsedate_to_datetime
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import parse_qsl, quote_plus, urlsplit
 
 from veilgrid.errors import Finding, InputError, SetupError, TransportError
-from veilgrid.i18n.notices import Notice
+
+if TYPE_CHECKING:  # The client for gateways imports this module, and runs without Babel.
+    from veilgrid.i18n.notices import Notice
 
 LENGTH_MAX: Final = 1 << 24
 _ERROR_BODY_MAX: Final = 1 << 14
@@ -26,7 +28,7 @@ class ErrorResponse(TransportError):
     """A server answers with an error, and may ask for ``retry_after_s`` seconds of rest."""
 
     def __init__(
-        self, message: Notice | str, retry_after_s: float, status: int | None = None
+        self, message: "Notice | str", retry_after_s: float, status: int | None = None
     ) -> None:
         super().__init__(message)
         self.status = status

@@ -4,11 +4,14 @@ import ssl
 import sys
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from veilgrid.community.settings import DISCOVERY_PREFIX, TOPIC_PREFIX, Settings
+from veilgrid.community.mqtt_prefixes import DISCOVERY_PREFIX, TOPIC_PREFIX
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.feeds.http_client import connection_problem
+
+if TYPE_CHECKING:  # The client for gateways imports this module, and has no process's settings.
+    from veilgrid.community.settings import Settings
 
 _PORT: Final = 1883
 _TLS_PORT: Final = 8883
@@ -81,7 +84,7 @@ def parse_broker(
     )
 
 
-def configured_broker(settings: Settings) -> Broker | None:
+def configured_broker(settings: "Settings") -> Broker | None:
     """Return the broker that the file of a process names, if any."""
     mqtt = settings.file.mqtt
     if mqtt is None:
