@@ -88,6 +88,20 @@ class Trial:
         self.until("the mode Off is reported", lambda: self.says("mode in evcc is Off"))
         ask(self.url, "loadpoints/1/mode/pv", "POST")
         self.until("the car charges now", lambda: self.home.car_kw > 10)
+        self.until("the warning has gone", lambda: not self.says("is Off"))
+        self.check_abandoned_plan()
+
+    def check_abandoned_plan(self) -> None:
+        """Leave a running plan to evcc, as a process does that is killed."""
+
+        def point() -> dict:
+            return ask(self.url, "state")["loadpoints"][0]
+
+        self.wish(charge_until_s={"car": time.time() + 60})
+        self.until("a short plan runs", lambda: 0 < point()["planEnergy"] < 1 < self.home.car_kw)
+        wait_for("evcc ends the plan by itself", lambda: not point()["effectivePlanTime"], 240)
+        wait_for("the car waits for sun again", lambda: not self.home.car_kw, 400)
+        assert (point()["mode"], point()["maxCurrent"]) == ("pv", 16)
 
     def check_vehicle_plan(self) -> None:
         def plan() -> dict | None:

@@ -4,7 +4,7 @@
 
 PROGRAM is an evcc executable, and FOLDER is created for the logs. The trial needs root: evcc tries
 to call out, so everything runs in a new network namespace that has only loopback. It checks what
-the mock assumes, in about six minutes. With `--hour`, a battery and a car instead follow a
+the mock assumes, in about eight minutes. With `--hour`, a battery and a car instead follow a
 community of real processes for an hour, and the member's process is then killed.
 """
 
