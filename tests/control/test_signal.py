@@ -11,7 +11,7 @@ from tests.support.community import veilgrid
 from tests.support.mpc_committee import on_shares
 from tests.support.recorded_days import community_tables, write_community
 from veilgrid.control import secure_signal, signal
-from veilgrid.control.clearing import BUY_POSITION, CURVE_LENGTH, OFFER_LENGTH, SELL_POSITION
+from veilgrid.control.clearing import BUY_POSITION, CURVE_LENGTH, OFFER_LENGTH, SELL_POSITION, Band
 from veilgrid.control.model import build_site_model
 from veilgrid.control.policy import day_ahead_contribution
 from veilgrid.control.signal import FADE_S, LiveSignal, SignalRules, quorum
@@ -72,14 +72,15 @@ def test_the_noise_shrinks_with_the_interval_but_not_to_zero(remaining, noise) -
     assert np.std(positions) == pytest.approx(noise, rel=0.05)
 
 
-def test_the_parties_open_the_same_comparisons_for_all_curves_that_clear_at_zero() -> None:
+@pytest.mark.parametrize("band", [Band(), Band(50.0, -50.0)])
+def test_the_parties_open_the_same_comparisons_for_all_curves_that_clear_at_zero(band) -> None:
     class Recorder(CleartextEngine):
         def open_negative(self, x, dropped_bits=0, **_row):
             opened.append((yield from super().open_negative(x, dropped_bits)))
             return opened[-1]
 
     mpc, views = Recorder(), []
-    limits = SimpleNamespace(import_max=0.0, export_max=0.0)
+    limits = SimpleNamespace(import_max=0.0, export_max=0.0, band=band)
     for lowest in (-1, 1):  # The import limit can just be kept, or not at any price.
         opened = []
         curve = mpc.constant([lowest + 1000 * knot for knot in range(CURVE_LENGTH)])
