@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from veilgrid.cli.failure import fail, fail_with
-from veilgrid.cli.interrupt import block_interrupts
+from veilgrid.cli.interrupt import block_interrupts, interrupts_of_kernels
 from veilgrid.errors import InputError, InvariantError, SetupError, VeilgridError
 from veilgrid.runtime.gc_tuning import tune
 from veilgrid.runtime.posix import require_posix
@@ -158,7 +158,8 @@ def main(arguments: list[str] | None = None) -> None:
     tune()
     as_json = "--json" in (sys.argv[1:] if arguments is None else arguments)
     try:
-        result: Any = cli.main(args=arguments, standalone_mode=False)
+        with interrupts_of_kernels():
+            result: Any = cli.main(args=arguments, standalone_mode=False)
     except click.exceptions.Abort:
         click.echo("interrupted; nothing was written", err=True)
         fail("interrupted; nothing was written", 1, as_json=as_json)

@@ -12,6 +12,22 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 
+import click
+
+
+@contextmanager
+def interrupts_of_kernels() -> Iterator[None]:
+    """Abort the command if Numba has wrapped a ``KeyboardInterrupt`` in a ``SystemError``."""
+    try:
+        yield
+    except SystemError as error:
+        cause = error.__cause__
+        while isinstance(cause, SystemError):
+            cause = cause.__cause__
+        if isinstance(cause, KeyboardInterrupt):
+            raise click.Abort from None
+        raise
+
 
 @contextmanager
 def block_interrupts() -> Iterator[None]:
