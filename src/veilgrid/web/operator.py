@@ -263,7 +263,7 @@ def operator_view(host: HostFiles, processes: Sequence[Process], day: str = "") 
         missing=missing,
         current_warnings=_current_warnings(host, health, files) if health else None,
         # A port offset for the services means that real-time control and billing are on.
-        monitors_members=bool(operator.deployment.service_offset),
+        monitors_members=operator.deployment.has_services,
         bills_by_key=bool(operator.deployment.community_price or periods),
         days_planned=sum(map(bool, month.values())),
         days_elapsed=now.day if today else 0,

@@ -299,9 +299,7 @@ def _member_sites(folder: Path) -> list[Settings]:
     """Return the settings of a member's site processes in a deployment with daily inputs."""
     processes = [read_settings(path) for path in local_node_files(folder)]
     sites = [
-        process
-        for process in processes
-        if process.me.role == "site" and process.deployment.daily_inputs_port
+        process for process in processes if process.me.role == "site" and process.deployment.has_log
     ]
     if not sites or any(process.me.role == "operator" for process in processes):
         problem = "is not a member's folder of a deployment with daily inputs"
