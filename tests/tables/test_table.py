@@ -15,7 +15,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.sweep_size import sweep_size
-from veilgrid.tables.cells import parse_sheet
 from veilgrid.tables.reader import (
     Diagnostics,
     TableSchema,
@@ -301,17 +300,6 @@ def test_other_cells_decide_whether_a_point_is_a_thousands_separator(
 ) -> None:
     rows, _ = read(f"device;capacity_kw;failure_probability\nA;1.250;0\nB;{other};0\n")
     assert parse_number(rows[0]["capacity_kw"])[0] == value
-
-
-@pytest.mark.parametrize("separator", [",", "\t"])
-@pytest.mark.parametrize(
-    "row", ["a,1", "a b,1", " a , 1", '"a",1', "'=a,1", "é\u200b,1", ",", ",1"]
-)
-def test_late_rows_are_split_like_the_first_ones(row: str, separator: str) -> None:
-    text = f"{row}\r\nb,2\n".replace(",", separator) * 50
-    sheet = parse_sheet("t.csv", text, separator, Diagnostics())
-    early = [(line + 80, cells) for line, cells in sheet.rows if line <= 20]
-    assert [entry for entry in sheet.rows if entry[0] > 80] == early
 
 
 def test_an_undecidable_number_is_reported_with_both_readings() -> None:

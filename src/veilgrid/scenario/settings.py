@@ -9,10 +9,9 @@ import numpy as np
 from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.scenario._toml import parse_toml
 from veilgrid.tables.cells import Sheet
+from veilgrid.tables.encoding import decode_text, normalise_text
 from veilgrid.tables.reader import (
     Diagnostics,
-    decode_text,
-    normalise_text,
     parse_number,
     suggest_name,
 )

@@ -28,13 +28,8 @@ _KEYWORD_COLUMNS: Final = ("kind", "tier", "side")
 _FRACTION_SUFFIXES: Final = re.compile("probability|reliability|weight|efficiency|share")
 """The suffixes of the names of columns that hold fractions, which may also be in per cent."""
 _PRICE_UNIT_KINDS: Final = {
-    "buy": "price",
-    "sell": "price",
-    "supplier_buy": "price",
-    "supplier_sell": "price",
-    "cost_linear": "price",
-    "import_fee": "price",
-    "export_fee": "price",
+    **dict.fromkeys(("buy", "sell", "supplier_buy", "supplier_sell"), "price"),
+    **dict.fromkeys(("cost_linear", "import_fee", "export_fee"), "price"),
     "cost_quadratic": "price by power",
     "peak_price": "price of power",
 }
@@ -127,10 +122,6 @@ class TableSchema:
         common = self.file_units.get("*", "") if column in self.entity_column_set else ""
         return unit_of(self.file_units.get(column, common))
 
-    def all_columns(self) -> tuple[str, ...]:
-        """Return the names of all columns: the required, optional and then entity columns."""
-        return tuple(dict.fromkeys((*self.required, *self.optional, *self.entity_columns)))
-
 
 @dataclass(frozen=True, slots=True)
 class HeaderMatch:
@@ -182,70 +173,56 @@ class HeaderMatcher:
 
     def __init__(self, schema: TableSchema) -> None:
         self.schema = schema
-        self.column_by_name = {name: name for name in schema.all_columns()}
+        names = (*schema.required, *schema.optional, *schema.entity_columns)
+        self.column_by_name = {name: name for name in names}
         for column, aliases in schema.aliases.items():
-            self.column_by_name |= {
-                alias: column for alias in aliases if alias not in self.column_by_name
-            }
+            for alias in aliases:
+                self.column_by_name.setdefault(alias, column)
         self.columns_by_key: dict[str, set[str]] = {}
         self.columns_by_stem: dict[str, set[str]] = {}
         for name, column in self.column_by_name.items():
             self.columns_by_key.setdefault(fold_name(name), set()).add(column)
-            if column not in schema.entity_column_set and schema.unit_of(column) is not None:
-                stem, unit = stem_and_unit(name)
-                if unit is not None:
-                    self.columns_by_stem.setdefault(fold_name(stem), set()).add(column)
+            stem, unit = stem_and_unit(name)
+            if unit and column not in schema.entity_column_set and schema.unit_of(column):
+                self.columns_by_stem.setdefault(fold_name(stem), set()).add(column)
 
     def match_cell(self, cell: str) -> list[HeaderMatch]:
         """Return the known columns that match a header cell best."""
+        if not cell:
+            return []
         if cell in self.column_by_name:
             return [HeaderMatch(self.column_by_name[cell])]
         stem, unit = stem_and_unit(cell)
-        key = fold_name(stem)
-        if unit is not None:
-            candidates = self.columns_by_key.get(key, set()) | self.columns_by_stem.get(key, set())
-            matches = [
-                HeaderMatch(
-                    column,
-                    unit,
-                    OTHER_SPELLING if fold_name(cell) == fold_name(column) else OTHER_UNIT,
-                )
-                for column in candidates
-                if self._accepts_unit(column, unit, key)
-            ]
-            if matches:
-                return matches
-        key = fold_name(cell)
-        for spelling in (key, *_names_with_unit(cell)):
-            if spelling in self.columns_by_key:
-                return [
-                    HeaderMatch(column, None, OTHER_SPELLING)
-                    for column in self.columns_by_key[spelling]
-                ]
+        key, stem = fold_name(cell), fold_name(stem)
+        candidates = self.columns_by_key.get(stem, set()) | self.columns_by_stem.get(stem, set())
+        if matches := [
+            HeaderMatch(column, unit, OTHER_SPELLING if key == fold_name(column) else OTHER_UNIT)
+            for column in candidates
+            if unit and self._accepts_unit(column, unit, stem)
+        ]:
+            return matches
+        if columns := self.columns_by_key.get(key) or self.columns_by_key.get(_with_unit(cell)):
+            return [HeaderMatch(column, None, OTHER_SPELLING) for column in columns]
         return [HeaderMatch(column, None, NO_UNIT) for column in self.columns_by_stem.get(key, ())]
 
     def names_series(self, cell: str) -> bool:
         """Return whether a header cell names a known column of numbers."""
-        matches = self.match_cell(cell) if cell else []
-        return any(not self.schema.is_text(match.column) for match in matches)
+        return any(not self.schema.is_text(match.column) for match in self.match_cell(cell))
 
     def _accepts_unit(self, column: str, unit: Unit, stem: str) -> bool:
         """Return whether a column accepts a unit that does not contradict its own name."""
-        target_unit, name_unit = self.schema.unit_of(column), stem_and_unit(column)[1]
-        if self.schema.is_text(column) or (
-            stem == fold_name(column) and name_unit not in (None, unit)
-        ):
-            return False
-        return (
-            target_unit is None
-            or conversion_factor(unit, target_unit, self.schema.hours) is not None
-        )
+        contradicts = stem == fold_name(column) and stem_and_unit(column)[1] not in (None, unit)
+        return not (contradicts or self.schema.is_text(column)) and self._converts(unit, column)
+
+    def _converts(self, unit: Unit, column: str) -> bool:
+        target = self.schema.unit_of(column)
+        return target is None or conversion_factor(unit, target, self.schema.hours) is not None
 
     def find_header_row(self, rows: Sequence[NumberedRow]) -> tuple[int, tuple[int, int]]:
         """Return the index of the header row, and its numbers of required and known columns."""
         best, counts = 0, (0, 0)
         for index, (_, cells) in enumerate(rows[:HEADER_SEARCH_ROWS]):
-            columns = {match.column for cell in cells if cell for match in self.match_cell(cell)}
+            columns = {match.column for cell in cells for match in self.match_cell(cell)}
             required = sum(column in columns for column in self.schema.required)
             score = required, len(columns)
             # A comment may also name columns, in which case the header is the row below it.
@@ -262,9 +239,7 @@ class HeaderMatcher:
         numeric_cells: list[str] = []
         text_cells: list[str] = []
         for name, cell in zip(header, below, strict=False):
-            matches = self.match_cell(name) if name else []
-            is_text = all(self.schema.is_text(match.column) for match in matches)
-            (text_cells if is_text else numeric_cells).append(cell.strip("[]()"))
+            (numeric_cells if self.names_series(name) else text_cells).append(cell.strip("[]()"))
         units = [unit_of(cell) for cell in numeric_cells if cell not in _NO_UNITS]
         if units:
             return below if None not in units else []
@@ -285,45 +260,39 @@ class HeaderMatcher:
         any. The caller has accounted for the ``skipped`` positions.
         """
         error_count = len(diagnostics.errors)
-        titles = [cell or "-" * (position in skipped) for position, cell in enumerate(header)]
-        header = ["" if position in skipped else cell for position, cell in enumerate(header)]
-        columns: dict[int, Column] = {}
+        named = {p: cell for p, cell in enumerate(header) if cell and p not in skipped}
+        columns = {position: Column(position, cell) for position, cell in named.items()}
         unitless: dict[str, str] = {}
-        for column, (position, match) in self._match_header(location, header, diagnostics).items():
+        for name, (position, match) in self._match_header(location, named, diagnostics).items():
+            where = f"{location}, column {header[position]}"
             unit_text = units[position].strip("[]()") if position < len(units) else ""
-            unit = self._unit(
-                f"{location}, column {header[position]}", column, match, unit_text, diagnostics
-            )
+            unit = self._unit(where, match, unit_text, diagnostics)
             if match.quality == NO_UNIT and unit is None:
-                unitless[column] = header[position]
+                unitless[name] = header[position]
                 continue
-            columns[position] = Column(position, column, unit, is_known=True)
-            if fold_name(stem_and_unit(header[position])[0]) not in fold_name(column):
-                diagnostics.add_warning(
-                    f"{location}, column {header[position]}", f"is read as {column}"
-                )
-        columns |= {
-            position: Column(position, cell)
-            for position, cell in enumerate(header)
-            if cell and position not in columns
-        }
-        is_complete = self._check_missing(location, columns, unitless, diagnostics)
-        _check_nameless(location, titles, body, is_complete, diagnostics)
-        return (
-            [columns[position] for position in sorted(columns)]
-            if len(diagnostics.errors) == error_count
-            else None
-        )
+            columns[position] = Column(position, name, unit, is_known=True)
+            if fold_name(stem_and_unit(header[position])[0]) not in fold_name(name):
+                diagnostics.add_warning(where, f"is read as {name}")
+        is_complete = self._check_missing(location, columns.values(), unitless, diagnostics)
+        # Columns without a name after the last name are left to the check of the rows' lengths.
+        last = max((*named, *skipped), default=0)
+        for position, cell in enumerate(header):
+            if cell or position in skipped:
+                continue
+            if not any(len(cells) > position and cells[position] for _, cells in body):
+                continue
+            if not is_complete or 0 < position < last:
+                problem = f"column {position + 1} has no name"
+                diagnostics.add_error(location, problem, "name it, or leave it out")
+            elif position == 0:
+                diagnostics.add_warning(location, "column 1 has no name and is not read")
+        return list(columns.values()) if len(diagnostics.errors) == error_count else None
 
     def _unit(
-        self,
-        location: str,
-        column: str,
-        match: HeaderMatch,
-        unit_text: str,
-        diagnostics: Diagnostics,
+        self, location: str, match: HeaderMatch, unit_text: str, diagnostics: Diagnostics
     ) -> Unit | None:
         """Return the unit of a column's cells from the header, the row of units or the schema."""
+        column = match.column
         name_unit = None if column in self.schema.entity_column_set else stem_and_unit(column)[1]
         header_unit = match.unit or (None if match.quality == NO_UNIT else name_unit)
         row_unit = unit_of(unit_text)
@@ -332,58 +301,53 @@ class HeaderMatcher:
             diagnostics.add_error(location, problem, "correct one of the two")
             return None
         file_unit = self.schema.file_unit_of(column) if match.unit in (None, name_unit) else None
-        unit, target_unit = row_unit or file_unit or match.unit, self.schema.unit_of(column)
-        if unit and target_unit and conversion_factor(unit, target_unit, self.schema.hours) is None:
-            diagnostics.add_error(
-                location, f"is in a unit that {column} cannot have", "correct the unit"
-            )
+        unit = row_unit or file_unit or match.unit
+        if unit and not self._converts(unit, column):
+            problem = f"is in a unit that {column} cannot have"
+            diagnostics.add_error(location, problem, "correct the unit")
         return unit
 
     def _match_header(
-        self, location: str, header: Sequence[str], diagnostics: Diagnostics
+        self, location: str, header: Mapping[int, str], diagnostics: Diagnostics
     ) -> dict[str, tuple[int, HeaderMatch]]:
-        """Return the best matching header cell for each column of the schema."""
-        candidates_by_column: dict[str, list[tuple[int, HeaderMatch]]] = {}
-        exact = {self.column_by_name[cell] for cell in header if cell in self.column_by_name}
-        for position, cell in enumerate(header):
-            matches = self.match_cell(cell) if cell else []
+        """Return the best matching header cell, with its position, for each known column."""
+        candidates: dict[str, list[tuple[int, HeaderMatch]]] = {}
+        exact = {self.column_by_name.get(cell) for cell in header.values()}
+        for position, cell in header.items():
+            matches = self.match_cell(cell)
+            # Two spellings of a standard column are duplicates. For a bus or device, however,
+            # a header with its exact name excludes those that only resemble it.
+            is_entity = any(match.column in self.schema.entity_column_set for match in matches)
+            if len(matches) > 1 or is_entity:
+                matches = [m for m in matches if m.quality == EXACT or m.column not in exact]
             if len(matches) > 1:
-                matches = [match for match in matches if match.column not in exact]
-            if len(matches) > 1:
-                names = " or ".join(sorted(match.column for match in matches))
-                diagnostics.add_error(
-                    f"{location}, column {cell}", f"may be {names}", "write one of these names"
-                )
-                continue
-            for match in matches:
-                # Two spellings of a standard column are duplicates. For a bus or device, however,
-                # a header with its exact name excludes those that only resemble it.
-                if match.quality == EXACT or not {match.column} & exact & set(
-                    self.schema.entity_columns
-                ):
-                    candidates_by_column.setdefault(match.column, []).append((position, match))
-        for column, candidates in candidates_by_column.items():
-            quality = max(OTHER_SPELLING, min(match.quality for _, match in candidates))
-            candidates[:] = [
-                candidate for candidate in candidates if candidate[1].quality <= quality
-            ]
-            if len(candidates) > 1:
-                spellings = {header[position] for position, _ in candidates}
+                problem = f"may be {' or '.join(sorted(match.column for match in matches))}"
+                advice = "write one of these names"
+                diagnostics.add_error(f"{location}, column {cell}", problem, advice)
+            elif matches:
+                candidates.setdefault(matches[0].column, []).append((position, matches[0]))
+        chosen = {}
+        for column, found in candidates.items():
+            quality = max(OTHER_SPELLING, min(match.quality for _, match in found))
+            best = [(position, match) for position, match in found if match.quality <= quality]
+            chosen[column] = best[0]
+            if len(best) > 1:
+                spellings = {header[position] for position, _ in best}
                 listed = f": {' and '.join(sorted(spellings))}" if len(spellings) > 1 else ""
                 problem = f"is listed more than once{listed}"
                 diagnostics.add_error(f"{location}, column {column}", problem, "keep one of them")
-        return {column: candidates[0] for column, candidates in candidates_by_column.items()}
+        return chosen
 
     def _check_missing(
         self,
         location: str,
-        columns: Mapping[int, Column],
+        columns: Collection[Column],
         unitless: Mapping[str, str],
         diagnostics: Diagnostics,
     ) -> bool:
         """Report missing required columns, and return whether all are present."""
-        present = {column.name for column in columns.values() if column.is_known}
-        unknown = [column.name for column in columns.values() if not column.is_known]
+        present = {column.name for column in columns if column.is_known}
+        unknown = [column.name for column in columns if not column.is_known]
         missing = [name for name in self.schema.required if name not in present]
         if len(missing) > 2 and not present and not unitless:
             problem = (
@@ -404,36 +368,13 @@ class HeaderMatcher:
         return not missing
 
 
-def _names_with_unit(cell: str) -> list[str]:
-    """Return the case-folded names that a header can mean if its unit is part of the column's name.
+def _with_unit(cell: str) -> str:
+    """Return the key of a header if a unit such as Ohm/km is part of the column's name.
 
     ``r (Ohm/km)`` and ``r_ohm_per_km (Ohm/km)`` both mean ``r_ohm_per_km``.
     """
     bracketed = re.fullmatch(r"(.*\S)\s*[\[(](.*/.*)[\])]", cell)
     if bracketed is None:
-        return []
-    stem, unit = (
-        fold_name(bracketed[1]),
-        fold_name(bracketed[2].replace("/", "per").replace("Ω", "ohm")),
-    )
-    return [stem if stem.endswith(unit) else stem + unit]
-
-
-def _check_nameless(
-    location: str,
-    header: Sequence[str],
-    body: Sequence[NumberedRow],
-    is_complete: bool,
-    diagnostics: Diagnostics,
-) -> None:
-    """Report columns that have cells but no name, except those after the last name."""
-    last = max((position for position, cell in enumerate(header) if cell), default=0)
-    for position, cell in enumerate(header):
-        if cell or not any(len(cells) > position and cells[position] for _, cells in body):
-            continue
-        if not is_complete or 0 < position < last:
-            diagnostics.add_error(
-                location, f"column {position + 1} has no name", "name it, or leave it out"
-            )
-        elif position == 0:
-            diagnostics.add_warning(location, "column 1 has no name and is not read")
+        return fold_name(cell)
+    unit = fold_name(bracketed[2].replace("/", "per").replace("Ω", "ohm"))
+    return fold_name(bracketed[1]).removesuffix(unit) + unit

@@ -60,7 +60,9 @@ def normalise_spellings(
         if len(names_by_key.get(_match_key(text), ())) == 1
     }
     if replacements:
-        table.rows[0].cells.replace_texts(column, replacements)
+        for row in table.rows:
+            if row.cells[column] in replacements:
+                row.cells[column] = replacements[row.cells[column]]
         summary = format_names(
             f"{quote_text(text)} as {name}" for text, name in sorted(replacements.items())
         )

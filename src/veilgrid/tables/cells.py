@@ -6,7 +6,7 @@ import io
 import re
 import zlib
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
 from typing import Final
@@ -33,15 +33,11 @@ SPREADSHEET_ERROR: Final = re.compile(
 _FORMULA: Final = re.compile(r"'*[=+\-@\t\r]")
 _SIGNED_NUMBER: Final = re.compile(r"[+-](\d+\.?\d*|\.\d+)([eE][+-]?\d+)?")
 _LINE: Final = re.compile(r"[^\r\n]+(?:\r\n?|\n)?|\r\n?|\n")
-_PLAIN_BYTES: Final = bytes(code for code in (10, *range(32, 127)) if code not in b"\"'")
-"""Line feeds and printable ASCII, except for quotes and apostrophes."""
-_PLAIN_CHARACTERS_MAX: Final = 2**23
-"""Longer texts are parsed cell by cell, so that equal cells share their memory."""
 CHUNK_BYTES: Final = 2**20
 NumberedRow = tuple[int, list[str]]
 """A row's one-based number in the file, and its cells."""
-HeaderScore = tuple[int, int]
-"""The numbers of required and of known columns that a candidate header row has."""
+HeaderSearch = Callable[[Sequence[NumberedRow]], tuple[int, tuple[int, int]]]
+"""Returns the index of the header among rows, and its numbers of required and known columns."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,45 +109,44 @@ def decompress(file: str, data: bytes, diagnostics: Diagnostics) -> bytes | None
     return b"".join(chunks) if is_packed else data
 
 
-def check_width(file: str, text: str, diagnostics: Diagnostics) -> bool:
-    """Reject a text with too many columns before it is split; return whether it may be read."""
-    for number, line in enumerate(islice(_lines(text), HEADER_SEARCH_ROWS), 1):
+def parse_sheet(
+    file: str, text: str, find_header: HeaderSearch, diagnostics: Diagnostics
+) -> Sheet | None:
+    """Split a text into rows, or report why it is no table and return ``None``."""
+    head = list(islice(_lines(text), HEADER_SEARCH_ROWS))
+    for number, line in enumerate(head, 1):
         if (count := 1 + max(map(line.count, SEPARATORS))) > COLUMN_COUNT_MAX:
             problem = f"has {count} columns, at most {COLUMN_COUNT_MAX}"
             diagnostics.add_error(f"{file} row {number}", problem, "split it into several files")
-            return False
-    return True
+            return None
+    separator = _detect_separator(head, find_header)
+    rows, error = _rows(_lines(text), separator or ",", is_strict=bool(separator))
+    if error:
+        diagnostics.add_error(f"{file} row {error[0]}", *_explain_csv_error(error[1]))
+    elif not rows:
+        diagnostics.add_error(file, "is empty")  # It holds only separators or blank characters.
+    return Sheet("", separator, rows) if rows and not error else None
 
 
-def detect_separator(
-    text: str, header_row: Callable[[Sequence[NumberedRow]], tuple[int, HeaderScore]]
-) -> str:
-    """Return the separator with which one of the first rows is the best header.
+def _detect_separator(head: Sequence[str], find_header: HeaderSearch) -> str:
+    """Return the separator with which one of the first lines is the best header.
 
-    ``header_row`` returns the index of the header among some rows and how many of its columns are
-    known. If no column is known, the separator is the one that gives most rows the same width;
-    the result is empty if none splits the rows.
+    If no column is known, the separator is the one that gives most rows the same width; the result
+    is empty if none splits the rows.
     """
-    first_lines = "".join(islice(_lines(text), HEADER_SEARCH_ROWS))
     best, best_separator = ((0, 0), COLUMN_COUNT_MAX), ""
-    equal_width_counts: dict[str, int] = {}
+    equal_width_counts = dict.fromkeys("\t;,|", 0)  # Decimal commas split rows regularly too.
     for separator in SEPARATORS:
-        rows = list(_rows("", first_lines, separator, Diagnostics(), is_strict=False))
-        if rows:
-            header_index, counts = header_row(rows)
+        if rows := _rows(head, separator, is_strict=False)[0]:
+            header_index, counts = find_header(rows)
             if (counts, len(rows[header_index][1])) > best:
                 best, best_separator = (counts, len(rows[header_index][1])), separator
             widths = Counter(len(cells) for _, cells in rows if len(cells) > 1)
             equal_width_counts[separator] = max(widths.values(), default=0)
-    highest_count = max(equal_width_counts.values(), default=0)
-    if best_separator or highest_count < 2:
+    highest = max(equal_width_counts.values())
+    if best_separator or highest < 2:
         return best_separator
-    # Decimal commas split rows regularly too, so the comma comes last.
-    return next(
-        separator
-        for separator in "\t;,|"
-        if equal_width_counts.get(separator, 0) >= 0.9 * highest_count
-    )
+    return next(mark for mark, count in equal_width_counts.items() if count >= 0.9 * highest)
 
 
 def _lines(text: str) -> Iterator[str]:
@@ -159,57 +154,24 @@ def _lines(text: str) -> Iterator[str]:
     return (line[0] for line in _LINE.finditer(text))
 
 
-def parse_sheet(file: str, text: str, separator: str, diagnostics: Diagnostics) -> Sheet | None:
-    """Split a text into rows, or report a syntax error or an empty table and return ``None``."""
-    error_count = len(diagnostics.errors)
-    rows = list(_rows(file, text, separator or ",", diagnostics, is_strict=bool(separator)))
-    if not rows and len(diagnostics.errors) == error_count:
-        diagnostics.add_error(file, "is empty")  # It holds only separators or blank characters.
-    return Sheet("", separator, rows) if len(diagnostics.errors) == error_count else None
-
-
 def _rows(
-    file: str, text: str, separator: str, diagnostics: Diagnostics, *, is_strict: bool = True
-) -> Iterator[NumberedRow]:
-    lines = csv.reader(_lines(text), delimiter=separator, strict=is_strict)
-    cache, previous_line = NormalisedCells(), 0
-    while True:
-        first = previous_line + 1
-        if previous_line == HEADER_SEARCH_ROWS and (rest := _plain_rest(text, separator)):
-            rows = enumerate((line.split(separator) for line in rest), first)
-            yield from [row for row in rows if row[1][0] or any(row[1])]
-            return
-        try:
-            cells = next(lines)
-        except StopIteration:
-            return
-        except csv.Error as error:
-            diagnostics.add_error(f"{file} row {first}", *_explain_csv_error(str(error)))
-            return
-        previous_line = lines.line_num
-        if previous_line > first and _swallows_rows(cells, separator):
-            diagnostics.add_error(
-                f"{file} row {first}", *_explain_csv_error("unexpected end of data")
-            )
-            return
-        normalised = [cache[cell] for cell in cells]
-        if any(normalised):
-            yield first, normalised
-
-
-def _plain_rest(text: str, separator: str) -> list[str]:
-    """Return the lines after the first rows if they only need to be split, as most do."""
-    if len(text) > _PLAIN_CHARACTERS_MAX:
-        return []
-    rest = text[sum(map(len, islice(_lines(text), HEADER_SEARCH_ROWS))) :].replace("\r\n", "\n")
-    if not rest.isascii() or rest.encode().translate(None, _PLAIN_BYTES + separator.encode()):
-        return []
-    if " " in rest:
-        lined, spaced = f"\n{rest}\n", ("  ", f" {separator}", f"{separator} ", " \n", "\n ")
-        if any(mark in lined for mark in spaced):
-            return []
-    lines = rest.split("\n")
-    return lines if max(map(len, lines)) < COLUMN_COUNT_MAX else []
+    lines: Iterable[str], separator: str, *, is_strict: bool
+) -> tuple[list[NumberedRow], tuple[int, str] | None]:
+    """Return the rows up to the first syntax error, and that error with the number of its row."""
+    reader = csv.reader(lines, delimiter=separator, strict=is_strict)
+    normalise = NormalisedCells().__getitem__
+    rows: list[NumberedRow] = []
+    line = 1
+    try:
+        for cells in reader:
+            if reader.line_num > line and _swallows_rows(cells, separator):
+                return rows, (line, "unexpected end of data")
+            if any(row := list(map(normalise, cells))):
+                rows.append((line, row))
+            line = reader.line_num + 1
+    except csv.Error as error:
+        return rows, (line, str(error))
+    return rows, None
 
 
 def _explain_csv_error(error: str) -> tuple[str, str]:

@@ -1,18 +1,22 @@
-"""Parse whole columns of cells into arrays of numbers."""
+"""Parse the numbers of a table, and convert them to the units that the caller expects.
+
+A number is *canonical* if it has no unit, no thousands separator and an unambiguous decimal point.
+A *mark* is a decimal point or a decimal comma.
+"""
 
 import math
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
+from decimal import Decimal
 from typing import Final
 
 import numpy as np
 from numpy.typing import NDArray
 
-from veilgrid.tables._normalise import NumericColumn, normalise_numbers
-from veilgrid.tables.diagnostics import Diagnostics
-from veilgrid.tables.reader import parse_number
-from veilgrid.tables.units import Unit
+from veilgrid.tables._numerals import Numeral, is_canonical, parse_numeral
+from veilgrid.tables.diagnostics import Diagnostics, quote_text
+from veilgrid.tables.units import Unit, conversion_factor
 
 NO_READING: Final = re.compile(
     r"|[-–]+|nan|#?n/?[aev]|null|none|unknown|unavailable", re.IGNORECASE
@@ -22,6 +26,40 @@ _PLAIN: Final = {
     mark: re.compile(rf"(?:(?:-?\d{{1,15}}(?:[{mark}]\d+)?)?\n)*+", re.ASCII) for mark in ".,"
 }
 _SHOWS_DECIMAL_MARK: Final = re.compile(r"(?:^-?0|\d{4})[.,]|[.,](?:\d\d?|\d{4,})$", re.MULTILINE)
+
+
+class InvalidCell(str):
+    """A cell that cannot be read as a number; ``problem`` gives the reason."""
+
+    __slots__ = ("problem",)
+    problem: str
+
+
+def parse_number(text: str) -> tuple[float, str]:
+    """Parse a finite number. The second result describes the error, and is empty without one."""
+    if isinstance(text, InvalidCell):
+        return math.nan, text.problem
+    try:
+        value = math.nan if "_" in text else float(text)
+    except ValueError:
+        value = math.nan
+        if text.count(",") == 1 and text.replace(",", ".").replace(".", "", 1).isdigit():
+            return value, f"is {quote_text(text)}, decimals are written with a point"
+    if math.isfinite(value):
+        return value, ""
+    return value, f"is {quote_text(text)}, a finite number is needed" if text else "is empty"
+
+
+def parse_quantity(value: object) -> tuple[float, Unit | None]:
+    """Read a single number with an optional unit, such as ``"2,5 ct/kWh"``; NaN if it is none.
+
+    In an ambiguous number such as 1.250, the mark is taken as a decimal mark.
+    """
+    numeral = None if isinstance(value, bool) else parse_numeral(str(value))
+    if numeral is None:
+        return math.nan, None
+    interpretations = [float(text) for text in (numeral.with_point, numeral.with_comma) if text]
+    return min(interpretations, key=abs), numeral.unit
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,30 +84,150 @@ class Numbers:
     is_energy: bool = False
 
 
-def parse_columns(
-    file: str, columns: Sequence[Sequence[str]], separator: str, diagnostics: Diagnostics
-) -> list[Numbers]:
-    """Parse columns by the rules of :func:`~veilgrid.tables.reader.parse_table`."""
-    distinct = [list(dict.fromkeys(cells)) for cells in columns]
-    if _are_plain("".join("\n".join(texts) + "\n" for texts in distinct)):
-        tables = [
-            {text: float(text.replace(",", ".") or "nan") for text in own} for own in distinct
-        ]
-        return [Numbers(_look_up(*pair)) for pair in zip(tables, columns, strict=True)]
-    parsed = [NumericColumn(str(i), texts, group=str(i)) for i, texts in enumerate(distinct)]
-    replacements = normalise_numbers(file, parsed, separator, Diagnostics())
-    results = []
-    for cells, column, canonical in zip(columns, parsed, replacements, strict=True):
-        table, problems = _parse_texts(column, canonical)
-        grouped = [
-            text
-            for text, numeral in column.noncanonical.items()
-            if "" != numeral.with_point != numeral.with_comma != "" and abs(table[text]) >= 1000
-        ]
-        for text in grouped[:1]:
-            diagnostics.add_warning(file, f"{text!r} is read as {table[text]:g}")
-        results.append(Numbers(_look_up(table, cells), problems, column.target_unit))
-    return results
+class NumericColumn:
+    """The distinct cells of a column of numbers.
+
+    Attributes
+    ----------
+    unit
+        The unit of cells that state none, or ``None`` if it is unknown.
+    target_unit
+        The unit to convert to. Unless the caller gives one, it is the first that the file states.
+    hours
+        The length of an interval, used to convert energy to average power.
+    numerals
+        The parsed form of each cell that is a number, but not a canonical one.
+    replacements
+        After :func:`normalise_numbers`, the canonical text of each cell that has changed.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        texts: Collection[str],
+        unit: Unit | None = None,
+        target_unit: Unit | None = None,
+        hours: float = 0.0,
+    ) -> None:
+        self.name = name
+        self.texts = texts
+        self.unit = unit
+        self.hours = hours
+        self.canonical: list[str] = []
+        self.numerals: dict[str, Numeral] = {}
+        for text in texts:
+            if is_canonical(text):
+                self.canonical.append(text)
+            elif numeral := parse_numeral(text):
+                self.numerals[text] = numeral
+        self.cell_units = [numeral.unit for numeral in self.numerals.values() if numeral.unit]
+        self.has_default_unit = bool(unit or target_unit)
+        self.target_unit = target_unit or unit or next(iter(self.cell_units), None)
+        self.replacements: dict[str, str] = {}
+
+    def decimal_marks(self) -> set[str]:
+        """Return the decimal marks that the unambiguous cells use."""
+        marks = {"."} if any("." in text for text in self.canonical) else set()
+        for numeral in self.numerals.values():
+            if not numeral.with_comma:
+                marks.add(".")
+            if not numeral.with_point:
+                marks.add(",")
+        return marks
+
+    def normalise(self, marks: set[str], separator: str, examples: dict[str, str]) -> None:
+        """Fill ``replacements``, given the decimal marks of other cells.
+
+        ``examples`` receives a warning for the first unit and the first mark that is interpreted.
+        """
+        scale = self._factor(self.unit) or Decimal(1)
+        if not self.has_default_unit and any(unit.size != 1 for unit in self.cell_units):
+            for text in filter(float, self.canonical):
+                self._reject(text, f"{text} has no unit, but other cells of the column have one")
+        elif scale != 1:
+            self.replacements |= {text: _multiply(text, scale) for text in self.canonical}
+        for text, numeral in self.numerals.items():
+            number = _resolve_mark(numeral, marks, separator)
+            cell_scale = self._factor(numeral.unit) if numeral.unit else scale
+            if number is None:
+                readings = f"{numeral.with_point} or {numeral.with_comma}"
+                cause = (
+                    "other cells use both decimal marks" if marks else "no other cell shows which"
+                )
+                problem = f"is {text!r}, which is {readings}, and {cause}"
+                self._reject(text, f"{problem}: write one of the two in full")
+            elif cell_scale is None:
+                self._reject(text, f"is {text!r}, which has the wrong unit for column {self.name}")
+            else:
+                self.replacements[text] = _multiply(number, cell_scale)
+                if numeral.unit:
+                    examples.setdefault("unit", f"{text!r} is read as {self.replacements[text]}")
+                elif numeral.with_point != numeral.with_comma and text != number:
+                    examples.setdefault("mark", f"{text!r} is read as {number}")
+
+    def _reject(self, text: str, problem: str) -> None:
+        cell = self.replacements[text] = InvalidCell(text)
+        cell.problem = problem
+
+    def _factor(self, unit: Unit | None) -> Decimal | None:
+        """Return the factor from a unit to that of the column, or ``None`` if there is none."""
+        if unit is None or self.target_unit is None:
+            return Decimal(1)
+        if unit.kind == "money" and self.target_unit.kind.startswith("price"):
+            # In a price column, 120.50 € states the currency, and the column the denominator.
+            money = Unit("money", Decimal(1), self.target_unit.currencies)
+            return self._factor(self.unit) if conversion_factor(unit, money) == 1 else None
+        return conversion_factor(unit, self.target_unit, self.hours)
+
+    def numbers(self, cells: Sequence[str]) -> Numbers:
+        """Return the numbers of the column's cells, once it has been normalised."""
+        table = dict.fromkeys(self.texts, math.nan)
+        problems = {}
+        for text in self.texts:
+            value, problem = parse_number(self.replacements.get(text, text))
+            if not problem:
+                table[text] = value
+            elif not NO_READING.fullmatch(text):
+                problems[text] = problem
+        is_energy = any(unit and "energy" in unit.kind for unit in (self.unit, *self.cell_units))
+        cell_unit = next(iter(self.cell_units), None)
+        return Numbers(_look_up(table, cells), problems, cell_unit, is_energy)
+
+
+def normalise_numbers(
+    file: str, columns: Collection[NumericColumn], separator: str, diagnostics: Diagnostics
+) -> None:
+    """Give the cells of a file's columns their canonical text, and warn of interpreted ones.
+
+    An ambiguous number such as 1.250 is resolved by the other cells of its column, and then by
+    those of the file. If these do not decide it, a comma-separated file is assumed to use decimal
+    points, as the format specifies. Otherwise the cell is :class:`InvalidCell`.
+    """
+    marks = [column.decimal_marks() for column in columns]
+    file_marks = set[str]().union(*marks)
+    examples: dict[str, str] = {}
+    for column, column_marks in zip(columns, marks, strict=True):
+        column.normalise(column_marks or file_marks, separator, examples)
+    for example in examples.values():
+        diagnostics.add_warning(file, example)
+
+
+def _resolve_mark(numeral: Numeral, marks: set[str], separator: str) -> str | None:
+    """Choose between the readings with decimal point and decimal comma; ``None`` if unclear."""
+    point, comma = numeral.with_point, numeral.with_comma
+    if not (point and comma) or point == comma:
+        return point or comma
+    if marks == {"."} or (not marks and separator == "," and "." in point):
+        return point
+    return comma if marks == {","} else None
+
+
+def _multiply(text: str, scale: Decimal) -> str:
+    """Multiply a number exactly, in decimal arithmetic."""
+    value = Decimal(text)
+    if scale == 1 or not value or abs(value.adjusted()) > 300:
+        return text
+    return format((value * scale).normalize(), "f")
 
 
 def convert_columns(
@@ -84,29 +242,31 @@ def convert_columns(
     ``target`` is the unit of the result, and the hours over which an energy becomes a power.
     """
     parsed = [
-        NumericColumn(header, dict.fromkeys(cells), unit, target[0], header, target[1])
-        for header, cells, unit in columns
+        NumericColumn(name, dict.fromkeys(cells), unit, *target) for name, cells, unit in columns
     ]
-    replacements = normalise_numbers(file, parsed, separator, diagnostics)
-    results = []
-    for (_, cells, _), column, canonical in zip(columns, parsed, replacements, strict=True):
-        table, problems = _parse_texts(column, canonical)
-        unit = next(iter(column.units_in_cells()), None)
-        results.append(Numbers(_look_up(table, cells), problems, unit, column.is_energy_per_row()))
-    return results
+    normalise_numbers(file, parsed, separator, diagnostics)
+    return [column.numbers(cells) for column, (_, cells, _) in zip(parsed, columns, strict=True)]
 
 
-def _parse_texts(
-    column: NumericColumn, canonical: dict[str, str]
-) -> tuple[dict[str, float], dict[str, str]]:
-    """Return the number of each distinct cell, and the problems of the invalid ones."""
-    table, problems = dict.fromkeys(column.texts, math.nan), {}
-    for text in column.texts:
-        if not NO_READING.fullmatch(text):
-            table[text], problem = parse_number(canonical.get(text, text))
-            if problem:
-                table[text], problems[text] = math.nan, problem
-    return table, problems
+def parse_columns(
+    file: str, columns: Sequence[Sequence[str]], separator: str, diagnostics: Diagnostics
+) -> list[Numbers]:
+    """Parse columns in their own units, and warn only where a mark separates thousands."""
+    distinct = [list(dict.fromkeys(cells)) for cells in columns]
+    if _are_plain("".join("\n".join(texts) + "\n" for texts in distinct)):
+        tables = [
+            {text: float(text.replace(",", ".") or "nan") for text in own} for own in distinct
+        ]
+        return [Numbers(_look_up(*pair)) for pair in zip(tables, columns, strict=True)]
+    parsed = [NumericColumn(str(number), texts) for number, texts in enumerate(distinct)]
+    normalise_numbers(file, parsed, separator, Diagnostics())
+    for column in parsed:
+        for text, numeral in column.numerals.items():
+            is_ambiguous = "" != numeral.with_point != numeral.with_comma != ""
+            if is_ambiguous and abs(value := parse_number(column.replacements[text])[0]) >= 1000:
+                diagnostics.add_warning(file, f"{text!r} is read as {value:g}")
+                break
+    return [column.numbers(cells) for column, cells in zip(parsed, columns, strict=True)]
 
 
 def _are_plain(lines: str) -> bool:

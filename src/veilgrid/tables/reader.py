@@ -3,7 +3,7 @@
 Bytes become text (:mod:`encoding`) and cells (:mod:`cells`), or the sheets of a workbook
 (:mod:`workbook`). The header is located and its columns are matched to known names
 (:mod:`_columns`). Numbers are converted to a decimal point and the unit of their column
-(:mod:`_normalise`). Unambiguous input is read, with a warning where it was interpreted; ambiguous
+(:mod:`numbers`). Unambiguous input is read, with a warning where it was interpreted; ambiguous
 input is rejected. Errors are collected in :class:`Diagnostics` and never raised.
 """
 
@@ -19,22 +19,17 @@ import numpy as np
 from numpy.typing import NDArray
 
 from veilgrid.errors import IgnoredColumn
-from veilgrid.tables._columns import Column, HeaderMatcher, TableSchema
-from veilgrid.tables._normalise import InvalidCell, NumericColumn, normalise_numbers
-from veilgrid.tables._numerals import parse_numeral
+from veilgrid.tables._columns import HeaderMatcher, TableSchema
 from veilgrid.tables.cells import (
     COLUMN_COUNT_MAX,
     SPREADSHEET_ERROR,
     NumberedRow,
     Sheet,
-    check_width,
     decompress,
-    detect_separator,
     escape_formula,
     parse_sheet,
 )
 from veilgrid.tables.diagnostics import (
-    LISTED_NAMES_MAX,
     Diagnostics,
     format_more_rows,
     format_names,
@@ -42,13 +37,13 @@ from veilgrid.tables.diagnostics import (
     quote_text,
     suggest_name,
 )
-from veilgrid.tables.encoding import decode_text, fold_name, normalise_text, to_keyword
+from veilgrid.tables.encoding import decode_text, fold_name, to_keyword
 from veilgrid.tables.json_rows import is_json, parse_json_sheet
+from veilgrid.tables.numbers import NumericColumn, normalise_numbers, parse_number, parse_quantity
 from veilgrid.tables.units import Unit, is_kilo, rewrite_in_kilo, stem_and_unit
 from veilgrid.tables.workbook import is_workbook, read_sheets
 
 __all__ = [
-    "LISTED_NAMES_MAX",
     "TOTALS_LABEL",
     "Diagnostics",
     "HeaderMatcher",
@@ -58,12 +53,10 @@ __all__ = [
     "check_rows_above_header",
     "check_unknown_columns",
     "csv_text",
-    "decode_text",
     "format_more_rows",
     "format_names",
     "format_number",
     "merge_repeated_findings",
-    "normalise_text",
     "parse_number",
     "parse_quantity",
     "parse_table",
@@ -100,17 +93,9 @@ class Cells(Mapping[str, str]):
         """Return a cell as it is written in the file, for use in messages."""
         return self._texts[self._columns[column][0]]
 
-    def replace_texts(self, column: str, new_texts: Mapping[str, str]) -> None:
-        """Replace the given texts of a column in all rows of the table."""
-        replacements = self._columns[column][1]
-        replacements |= {
-            **new_texts,
-            **{
-                text: new_texts[current]
-                for text, current in replacements.items()
-                if current in new_texts
-            },
-        }
+    def __setitem__(self, column: str, text: str) -> None:
+        """Replace a cell, and with it all cells of the column that are written alike."""
+        self._columns[column][1][self.original(column)] = text
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._columns)
@@ -215,35 +200,39 @@ def parse_table(
     columns = matcher.identify_columns(f"{file} row {line}", header, units, body, diagnostics)
     if columns is None:
         return None
-    text_positions = [
-        column.position for column in columns if column.is_known and schema.is_text(column.name)
-    ]
+    known = [column for column in columns if column.is_known]
+    texts = {column.position: column.name for column in known if schema.is_text(column.name)}
+    width = 1 + max((column.position for column in columns), default=0)
     data = without_comments(file, header, body, diagnostics, track)
-    rows = list(_well_formed(file, columns, text_positions, data, diagnostics))
-    numeric_columns = _numeric_columns(columns, rows, schema)
-    canonical_texts = normalise_numbers(
-        file, list(numeric_columns.values()), sheet.separator, diagnostics
-    )
-    replacements = dict(zip(numeric_columns, canonical_texts, strict=True))
-    for column in columns:
-        if column.is_known and schema.is_keyword(column.name):
-            keywords = {cells[column.position] for _, cells in rows}
-            replacements[column.position] = {text: to_keyword(text) for text in keywords}
-    cell_lookup = {
-        column.name: (column.position, replacements.get(column.position, {})) for column in columns
-    }
+    rows = list(_well_formed(file, width, texts, data, diagnostics))
+    lookup: dict[str, tuple[int, dict[str, str]]] = {c.name: (c.position, {}) for c in columns}
+    numeric: dict[str, NumericColumn] = {}
+    for column in known:
+        name = column.name
+        distinct = dict.fromkeys(cells[column.position] for _, cells in rows)
+        if schema.is_keyword(name):
+            lookup[name] = column.position, {text: to_keyword(text) for text in distinct}
+        elif column.position not in texts:
+            target_unit = schema.unit_of(name)
+            numeric[name] = NumericColumn(name, distinct, column.unit, target_unit, schema.hours)
+            lookup[name] = column.position, numeric[name].replacements
+    _share_unit([column for name, column in numeric.items() if name in schema.same_unit_columns])
+    normalise_numbers(file, numeric.values(), sheet.separator, diagnostics)
     return Table(
         file,
         tuple(column.name for column in columns),
-        tuple(Row(line, Cells(cells, cell_lookup)) for line, cells in rows),
+        tuple(Row(line, Cells(cells, lookup)) for line, cells in rows),
         line,
-        {
-            column.name: column.target_unit
-            for column in numeric_columns.values()
-            if column.target_unit
-        },
+        {name: column.target_unit for name, column in numeric.items() if column.target_unit},
         frozenset(column.name for column in columns if is_kilo(column.unit)),
     )
+
+
+def _share_unit(columns: Sequence[NumericColumn]) -> None:
+    """Have columns converted to the unit of the first header, or else of the first cell."""
+    units = [column.unit for column in columns] + [column.target_unit for column in columns]
+    for column in columns:
+        column.target_unit = next(filter(None, units), None)
 
 
 def read_sheet(
@@ -266,9 +255,7 @@ def read_sheet(
             return None
         if allows_json and is_json(text):
             return parse_json_sheet(file, text, diagnostics)
-        if not check_width(file, text, diagnostics):
-            return None
-        return parse_sheet(file, text, detect_separator(text, matcher.find_header_row), diagnostics)
+        return parse_sheet(file, text, matcher.find_header_row, diagnostics)
     sheets = read_sheets(file, content, diagnostics)
     scores = [matcher.find_header_row(sheet.rows)[1] for sheet in sheets]
     best = [sheet for sheet, score in zip(sheets, scores, strict=True) if score == max(scores)]
@@ -331,62 +318,31 @@ def without_comments(
             yield line, cells
 
 
-def _length_error(cells: Sequence[str], width: int) -> tuple[str, str] | None:
-    """Return problem and remedy if a row has too many or too few cells."""
-    if len(cells) > width and any(cells[width:]):
-        count = max(position for position, cell in enumerate(cells, 1) if cell)
-        advice = "put a cell that contains a comma in quotes, and use a decimal point"
-        return f"has {count} cells, the header has {width}", advice
-    if len(cells) < width:
-        advice = "an empty cell still needs its comma"
-        return f"has {len(cells)} cells, the header has {width}", advice
-    return None
-
-
 def _well_formed(
     file: str,
-    columns: Sequence[Column],
-    text_positions: Sequence[int],
+    width: int,
+    text_columns: Mapping[int, str],
     body: Iterable[NumberedRow],
     diagnostics: Diagnostics,
 ) -> Iterator[NumberedRow]:
-    """Reject rows of the wrong length, totals, and error values in text columns."""
-    width = 1 + max(column.position for column in columns)
-    titles = {column.position: column.name for column in columns}
+    """Reject rows of the wrong length, totals, and error values in the columns of texts."""
     for line, cells in body:
-        if error := _length_error(cells, width):
-            diagnostics.add_error(f"{file} row {line}", *error)
-        elif any(TOTALS_LABEL.fullmatch(cells[position]) for position in text_positions):
-            diagnostics.add_error(f"{file} row {line}", "is a row of totals", "leave it out")
-        elif error_positions := [
-            position for position in text_positions if SPREADSHEET_ERROR.fullmatch(cells[position])
-        ]:
-            where = f"{file} row {line}, column {titles[error_positions[0]]}"
-            diagnostics.add_error(
-                where,
-                f"is {quote_text(cells[error_positions[0]])}",
-                "correct it in the spreadsheet",
-            )
+        location = f"{file} row {line}"
+        if any(cells[width:]):
+            count = max(position for position, cell in enumerate(cells, 1) if cell)
+            advice = "put a cell that contains a comma in quotes, and use a decimal point"
+            diagnostics.add_error(location, f"has {count} cells, the header has {width}", advice)
+        elif len(cells) < width:
+            problem = f"has {len(cells)} cells, the header has {width}"
+            diagnostics.add_error(location, problem, "an empty cell still needs its comma")
+        elif any(TOTALS_LABEL.fullmatch(cells[position]) for position in text_columns):
+            diagnostics.add_error(location, "is a row of totals", "leave it out")
+        elif broken := [p for p in text_columns if SPREADSHEET_ERROR.fullmatch(cells[p])]:
+            location += f", column {text_columns[broken[0]]}"
+            problem = f"is {quote_text(cells[broken[0]])}"
+            diagnostics.add_error(location, problem, "correct it in the spreadsheet")
         else:
             yield line, cells
-
-
-def _numeric_columns(
-    columns: Sequence[Column], rows: Sequence[NumberedRow], schema: TableSchema
-) -> dict[int, NumericColumn]:
-    """Return by position the columns that hold numbers."""
-    return {
-        column.position: NumericColumn(
-            column.name,
-            dict.fromkeys(cells[column.position] for _, cells in rows),
-            column.unit,
-            schema.unit_of(column.name),
-            "same unit" if column.name in schema.same_unit_columns else column.name,
-            schema.hours,
-        )
-        for column in columns
-        if column.is_known and not schema.is_text(column.name)
-    }
 
 
 def check_unknown_columns(table: Table, known: Sequence[str], diagnostics: Diagnostics) -> None:
@@ -395,10 +351,7 @@ def check_unknown_columns(table: Table, known: Sequence[str], diagnostics: Diagn
     for name in table.header:
         if name in known:
             continue
-        location, suggestion = (
-            f"{table.file} row {table.header_line}, column {name}",
-            suggest_name(name, absent),
-        )
+        location = f"{table.file} row {table.header_line}, column {name}"
         stem = fold_name(stem_and_unit(re.sub(r"\s*[\[(].*", "", name))[0])
         same_stem = [column for column in absent if fold_name(stem_and_unit(column)[0]) == stem]
         if same_stem and stem != fold_name(name):
@@ -406,38 +359,11 @@ def check_unknown_columns(table: Table, known: Sequence[str], diagnostics: Diagn
             diagnostics.add_error(
                 location, problem, f"convert the values and call the column {same_stem[0]}"
             )
-        elif suggestion:
+        elif suggestion := suggest_name(name, absent):
             diagnostics.add_error(location, "is unknown", suggestion)
         else:
             problem = "is ignored: the format has no such column"
             diagnostics.warnings.append(IgnoredColumn(location, problem, column=name))
-
-
-def parse_number(text: str) -> tuple[float, str]:
-    """Parse a finite number. The second result describes the error, and is empty without one."""
-    if isinstance(text, InvalidCell):
-        return math.nan, text.problem
-    try:
-        value = math.nan if "_" in text else float(text)
-    except ValueError:
-        value = math.nan
-        if text.count(",") == 1 and text.replace(",", ".").replace(".", "", 1).isdigit():
-            return value, f"is {quote_text(text)}, decimals are written with a point"
-    if math.isfinite(value):
-        return value, ""
-    return value, f"is {quote_text(text)}, a finite number is needed" if text else "is empty"
-
-
-def parse_quantity(value: object) -> tuple[float, Unit | None]:
-    """Read a single number with an optional unit, such as ``"2,5 ct/kWh"``; NaN if it is none.
-
-    In an ambiguous number such as 1.250, the mark is taken as a decimal mark.
-    """
-    numeral = None if isinstance(value, bool) else parse_numeral(str(value))
-    if numeral is None:
-        return math.nan, None
-    interpretations = [float(text) for text in (numeral.with_point, numeral.with_comma) if text]
-    return min(interpretations, key=abs), numeral.unit
 
 
 def format_number(value: float | None) -> str:

@@ -7,37 +7,22 @@ from decimal import Decimal
 from functools import lru_cache
 from typing import Final
 
-_UNITS: Final[Mapping[str, tuple[str, str]]] = {
-    **{
-        "w": ("power", "1e-6"),
-        "kw": ("power", "1e-3"),
-        "mw": ("power", "1"),
-        "wp": ("power", "1e-6"),
-        "kwp": ("power", "1e-3"),
-        "mwp": ("power", "1"),
-        "gw": ("power", "1e3"),
-    },
-    **{"var": ("reactive", "1e-6"), "kvar": ("reactive", "1e-3"), "mvar": ("reactive", "1")},
-    **{"va": ("apparent", "1e-6"), "kva": ("apparent", "1e-3"), "mva": ("apparent", "1")},
-    **{"wh": ("energy", "1e-6"), "kwh": ("energy", "1e-3"), "mwh": ("energy", "1")},
-    **{"gwh": ("energy", "1e3"), "kvarh": ("reactive energy", "1e-3")},
-    **{"mvarh": ("reactive energy", "1"), "varh": ("reactive energy", "1e-6")},
-    **{"v": ("voltage", "1e-3"), "kv": ("voltage", "1")},
-    **{"a": ("current", "1e-3"), "ka": ("current", "1")},
-    **{"ohm": ("resistance", "1"), "ω": ("resistance", "1"), "mohm": ("resistance", "1e-3")},
-    **{"m": ("length", "1e-3"), "km": ("length", "1")},
-    **{
-        "min": ("time", "1"),
-        "minutes": ("time", "1"),
-        "h": ("time", "60"),
-        "hours": ("time", "60"),
-    },
-    **{"%": ("share", "1e-2"), "percent": ("share", "1e-2"), "prozent": ("share", "1e-2")},
-    **{"‰": ("share", "1e-3"), "share": ("share", "1")},
-    **{"%/h": ("share", "1e-2"), "1/h": ("share", "1")},
-    **{"pu": ("per-unit", "1"), "p.u.": ("per-unit", "1")},
+_SIZES: Final[Mapping[str, Mapping[str, float]]] = {
+    "power": {"W": 1e-6, "kW": 1e-3, "MW": 1, "GW": 1000, "Wp": 1e-6, "kWp": 1e-3, "MWp": 1},
+    "reactive": {"var": 1e-6, "kvar": 1e-3, "Mvar": 1},
+    "apparent": {"VA": 1e-6, "kVA": 1e-3, "MVA": 1},
+    "energy": {"Wh": 1e-6, "kWh": 1e-3, "MWh": 1, "GWh": 1000},
+    "reactive energy": {"varh": 1e-6, "kvarh": 1e-3, "Mvarh": 1},
+    "voltage": {"V": 1e-3, "kV": 1},
+    "current": {"A": 1e-3, "kA": 1},
+    "resistance": {"Ohm": 1, "Ω": 1, "mOhm": 1e-3},
+    "length": {"m": 1e-3, "km": 1},
+    "time": {"min": 1, "minutes": 1, "h": 60, "hours": 60},
+    "share": {"share": 1, "%": 0.01, "percent": 0.01, "Prozent": 0.01, "‰": 1e-3}
+    | {"1/h": 1, "%/h": 0.01},
+    "per-unit": {"pu": 1, "p.u.": 1},
 }
-"""The kind of quantity that each unit measures, and its size relative to the kind's base unit."""
+"""The units of each kind of quantity, with their size relative to the kind's base unit."""
 
 _KINDS_OF_POWER: Final = ("power", "reactive", "apparent", "energy")
 _POWER_OF_ENERGY: Final = {"energy": "power", "reactive energy": "reactive"}
@@ -50,16 +35,8 @@ _CURRENCY_CODES: Final = re.compile(
     "sgd|hkd|isk|uah"
 )
 _CURRENCY_SUBUNITS: Final = {
-    **{
-        "ct": "",
-        "cts": "",
-        "cent": "",
-        "eurocent": "EUR",
-        "cents": "",
-        "¢": "",
-        "p": "GBP",
-        "pence": "GBP",
-    },
+    **dict.fromkeys(("ct", "cts", "cent", "cents", "¢"), ""),
+    **{"eurocent": "EUR", "p": "GBP", "pence": "GBP"},
     **{"øre": "NOK DKK", "öre": "SEK", "ore": "NOK DKK SEK", "rp": "CHF", "rappen": "CHF"},
     **{"gr": "PLN", "grosz": "PLN"},
 }
@@ -88,25 +65,32 @@ class Unit:
     currencies: frozenset[str] = frozenset()
 
 
+_UNITS: Final = {
+    symbol.casefold(): Unit(kind, Decimal(str(size)))
+    for kind, sizes in _SIZES.items()
+    for symbol, size in sizes.items()
+}
+
+
 def unit_of(text: str) -> Unit | None:
     """Return the unit that a text names, in any letter case; ``None`` if it names none."""
     symbol = re.sub(r"[\s_]+", "", text).casefold()
     if symbol in _UNITS:
-        return Unit(_UNITS[symbol][0], Decimal(_UNITS[symbol][1]))
+        return _UNITS[symbol]
     price = _PRICE.fullmatch(symbol)
     if price is None:
         power_price = _PRICE_OF_POWER.fullmatch(symbol)
         money = _parse_currency(power_price[1] if power_price else symbol)
         if money is None or power_price is None:
             return money
-        size = money.size / Decimal(_UNITS[power_price[2]][1])
+        size = money.size / _UNITS[power_price[2]].size
         return Unit("price of power", size, money.currencies)
     money = _parse_currency({"c": "ct", "rp.": "rp"}.get(price[1], price[1])) or Unit(
         "money", Decimal(1), frozenset({price[1].upper()})
     )
-    size = money.size / Decimal(_UNITS[price[2]][1])
+    size = money.size / _UNITS[price[2]].size
     if price[3]:
-        size /= Decimal(_UNITS[price[3]][1])
+        size /= _UNITS[price[3]].size
     return Unit("price by power" if price[3] else "price", size, money.currencies)
 
 
