@@ -16,6 +16,7 @@ from veilgrid.errors import Finding, InputError, invariant
 
 _COMMAND_SECTION: Final = re.compile(r"^(?=## `veilgrid )", re.MULTILINE)
 _COMMAND_WORDS: Final = re.compile(r"## `veilgrid ((?:[a-z ]|\b-\b)+)")
+_EXAMPLE: Final = re.compile(r"^(?:Examples?: )?(?=veilgrid )")
 _SETTINGS_MARKER: Final = re.compile(r"<!-- settings: ([\w.]+):(\w+) -->\n")
 _ATTRIBUTE: Final = re.compile(r"^(\w+(?:, \w+)*)(?: : .*)?\n((?: {4}.*\n?)+)", re.MULTILINE)
 _CITATION: Final = re.compile(r"\[([a-z]+) (\d+)\]")
@@ -30,14 +31,14 @@ def manual_folder() -> Path:
 
 
 def complete_page(text: str) -> str:
-    """Add the options of each command, and the keys of each settings file, to a page."""
+    """Add the help text and options of each command, and the keys of each settings file, to a page."""
     introduction, *sections = _COMMAND_SECTION.split(text)
-    text = introduction + "".join(map(_add_options, sections))
+    text = introduction + "".join(map(_add_help, sections))
     return _SETTINGS_MARKER.sub(lambda marker: _settings_table(*marker.groups()), text)
 
 
-def _add_options(section: str) -> str:
-    """Insert the table of a command's options after the first paragraph of its section."""
+def _add_help(section: str) -> str:
+    """Insert a command's help text and the table of its options below its heading."""
     command: Any = cli
     for word in _COMMAND_WORDS.findall(section)[0].split():
         command = command.get_command(click.Context(command), word)
@@ -47,11 +48,23 @@ def _add_options(section: str) -> str:
         for option in options
         if not option.hidden and option.opts[0] not in _SHARED_OPTIONS
     ]
-    if not rows:
-        return section
-    table = "\n".join(["| option | meaning |", "|---|---|", *rows])
-    heading, summary, *rest = section.rstrip().split("\n\n")
-    return "\n\n".join([heading, summary, table, *rest]) + "\n\n"
+    blocks = [
+        _help_block(paragraph)
+        for text in (command.help, command.epilog)
+        if text
+        for paragraph in inspect.cleandoc(text).split("\n\n")
+    ]
+    if rows:
+        blocks.append("\n".join(["| option | meaning |", "|---|---|", *rows]))
+    heading, *rest = section.rstrip().split("\n\n")
+    return "\n\n".join([heading, *blocks, *rest]) + "\n\n"
+
+
+def _help_block(paragraph: str) -> str:
+    """Return a paragraph of help as Markdown, with examples and verbatim text as code blocks."""
+    if paragraph.startswith("\b"):
+        return "```text" + paragraph.removeprefix("\b") + "\n```"
+    return _EXAMPLE.sub("    ", " ".join(paragraph.split()))
 
 
 def _option_row(command: click.Command, option: click.Option) -> str:
