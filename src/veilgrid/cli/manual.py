@@ -31,7 +31,7 @@ def manual_folder() -> Path:
 
 
 def complete_page(text: str) -> str:
-    """Add the help text and options of each command, and the keys of each settings file, to a page."""
+    """Add the help of each command, and the keys of each settings file, to a page."""
     introduction, *sections = _COMMAND_SECTION.split(text)
     text = introduction + "".join(map(_add_help, sections))
     return _SETTINGS_MARKER.sub(lambda marker: _settings_table(*marker.groups()), text)
