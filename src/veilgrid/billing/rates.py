@@ -91,7 +91,8 @@ class MemberRates:
     single_prices
         The one price of each of the other optional fields.
     months
-        The length of the membership in calendar months, by the VAT rate on charges.
+        The length of the membership in calendar months, by the VAT rate on charges. It is empty
+        if the member pays no membership fee.
     """
 
     by_connection: dict[int, Rates]

@@ -354,7 +354,7 @@ def _lines(terms: BillingTerms, rates: MemberRates, totals: Totals) -> list[Line
                 price = round(price, 6)
             lines.append(line(name, percent, max(energy, 0) / MICRO, price + 0.0, to_cents(amount)))
     fee = rates.membership_fee
-    for percent, months in rates.months.items() if fee else ():
+    for percent, months in rates.months.items():
         cents = to_cents(_decimal_value(fee) * _decimal_value(months) * MICRO)
         lines.append(line("membership_fee", percent, months, fee, cents))
     if totals.flexibility and (price := terms.flexibility_price):
