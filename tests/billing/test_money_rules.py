@@ -11,18 +11,22 @@ from tests.support.billing_oracle import community_terms
 from veilgrid.billing.rates import RateTable
 from veilgrid.billing.statements import (
     BASELINE,
+    SHARED_BASELINE,
     Bill,
     Line,
     apportion,
+    energy_cost,
+    estimate_warnings,
     make_bill,
     make_statement,
     metering_points,
     saving_baseline,
     small_group_warnings,
     substation_warnings,
+    to_cents,
 )
 from veilgrid.billing.terms import Assignment
-from veilgrid.billing.totals import Reconciliation, compute_totals
+from veilgrid.billing.totals import PeriodTotals, Reconciliation, Totals, compute_totals
 
 NET_KWH = np.array([[20.0, 10.0], [-10.0, -30.0]])
 """A consumer and a producer, who share 10 kWh in each of two intervals."""
@@ -100,6 +104,7 @@ def test_estimates_small_groups_and_a_difference_of_one_wh_get_a_warning():
     terms = bill_of().terms
     assert "only two members" in str(small_group_warnings(terms))
     assert "only one member" in str(small_group_warnings(replace(terms, members=terms.members[:1])))
+    assert not small_group_warnings(community_terms(np.zeros((3, 1)), "pro-rata")[0])
     differences = [Reconciliation(millionths, None) for millionths in (999, -1000)]
     assert [len(substation_warnings(difference)) for difference in differences] == [0, 1]
 
@@ -116,3 +121,87 @@ def test_estimates_small_groups_and_a_difference_of_one_wh_get_a_warning():
 )
 def test_spare_cents_go_to_the_largest_remainders_and_ties_go_by_order(amounts, total, cents):
     assert apportion([*map(Fraction, amounts)], total) == cents
+
+
+NOTHING = Totals(0, 0, 0, 0, 0, 0, 0, 0, estimated_intervals=0)
+
+
+def bill_for(*totals: Totals, proofs=()) -> Bill:
+    """Bill one member for each of these totals, without fees or VAT."""
+    terms, _ = community_terms(np.zeros((len(totals), 2)), "pro-rata")
+    return make_bill(terms, PeriodTotals(totals, {}), proofs)
+
+
+def test_an_amount_just_below_half_a_cent_rounds_down():
+    assert to_cents(Fraction("4999.999999999999999")) == 0
+
+
+def test_a_rounding_line_makes_the_statements_add_up_to_the_communitys_bill():
+    """Three members owe 1.4 ct each, which are 4 ct in all."""
+    statements = bill_for(*[replace(NOTHING, drawn=70_000, drawn_value=14_000)] * 3).statements
+    assert [statement.total_cents for statement in statements] == [2, 1, 1]
+    assert statements[0].lines[-1] == Line("rounding", 0, 0, 1)
+
+
+def test_a_statement_has_no_line_for_a_fee_of_zero_and_shows_no_negative_zero():
+    (statement,) = bill_for(NOTHING).statements
+    assert [f"{line.item} {line.quantity} {line.price}" for line in statement.lines] == [
+        "grid_import 0.0 0.0",
+        "received 0.0 0.12",
+        "supplied 0.0 0.12",
+        "grid_export 0.0 0.0",
+    ]
+
+
+@pytest.mark.parametrize(("millionths", "price"), [(500, 0), (501, 0.199601)])
+def test_a_mean_price_has_six_decimals_and_needs_more_than_half_a_wh(millionths, price):
+    (statement,) = bill_for(replace(NOTHING, drawn=millionths, drawn_value=100)).statements
+    assert statement.lines[0].price == price
+
+
+def test_no_shared_energy_costs_exactly_nothing_at_a_varying_price():
+    terms = bill_of(community_prices=(0.12, 0.10)).terms
+    totals = replace(NOTHING, received_amount=0, supplied_amount=50_000)
+    assert energy_cost(terms, RateTable(terms).of_member(0), totals) == -5
+
+
+def test_statements_are_numbered_from_one_and_each_has_its_own_proof():
+    statements = bill_for(NOTHING, NOTHING, proofs=["first", "second"]).statements
+    numbered = [(statement.number[-4:], statement.proof) for statement in statements]
+    assert numbered == [("-001", "first"), ("-002", "second")]
+
+
+def test_totals_with_a_member_or_a_vat_class_that_the_terms_lack_are_not_billed():
+    terms = bill_for(NOTHING).terms
+    for totals in ((NOTHING, NOTHING), (replace(NOTHING, parts=(NOTHING, NOTHING)),)):
+        with pytest.raises(ValueError, match="is longer"):
+            make_bill(terms, PeriodTotals(totals, {}))
+
+
+def test_a_saving_needs_a_tariff_and_compares_only_the_energy_that_is_billed():
+    assert saving_baseline(bill_of(shared_only=True).terms) == SHARED_BASELINE
+    bill = bill_of()
+    result = dataclasses.replace(bill, terms=replace(bill.terms, buy=(0, 0), sell=(0, 0))).to_dict()
+    assert (result["saving"], result["saving_baseline"]) == (None, None)
+    assert (result["members"][0]["saving"], result["members"][0]["total_alone"]) == (None, None)
+
+
+def test_the_difference_at_the_substation_is_in_kwh_and_has_no_magnitude_under_mpc():
+    (warning,) = substation_warnings(Reconciliation(-500_000, 1_500_000))
+    assert "by -0.500 kWh; the differences by interval add up to 1.500 kWh" in str(warning)
+    result = dataclasses.replace(bill_of(), reconciliation=Reconciliation(500_000, None)).to_dict()
+    assert result["substation"] == {"difference_kwh": 0.5, "absolute_difference_kwh": None}
+
+
+@pytest.mark.parametrize(
+    ("meters", "problem"),
+    [
+        (["AT1"], "2 missing readings are estimated from the member's other readings"),
+        (["AT1", "AT2"], "2 missing readings are estimated"),
+    ],
+)
+def test_a_warning_names_the_source_of_an_estimate_only_for_a_single_meter(meters, problem):
+    bill = bill_for(replace(NOTHING, estimated_intervals=2))
+    assignments = tuple(Assignment(meter, 0, 2, 1.0) for meter in meters)
+    terms = replace(bill.terms, members=(replace(bill.terms.members[0], assignments=assignments),))
+    assert [warning.problem for warning in estimate_warnings(terms, bill.statements)] == [problem]

@@ -30,6 +30,11 @@ def test_without_limits_the_community_clears_where_its_curve_crosses_zero() -> N
     assert clearing_position(0 * curve) == SELL_POSITION  # It goes as far as the balance holds.
 
 
+def test_the_import_limit_holds_up_to_the_buying_price_and_balance_up_to_the_selling_price():
+    bounds = exchange_bound([3, 3.01, 10, 10.01], import_max=40, export_max=25)
+    assert bounds.tolist() == [40, 0, 0, -25]
+
+
 def test_the_position_is_the_furthest_one_within_the_bound() -> None:
     random, grid = np.random.default_rng(1), np.arange(0, 256 * (CURVE_LENGTH - 1) + 1) / 256
     regions = set()
