@@ -14,10 +14,9 @@ from veilgrid.errors import InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Branch, Bus, Floats
 from veilgrid.scenario.discovery import InputFile
-from veilgrid.scenario.sources.options import LOAD_FILE, SourceOptions, section_header
-from veilgrid.scenario.sources.parts import Request
-from veilgrid.scenario.sources.reader import SeriesTable, SourceReader
-from veilgrid.scenario.sources.table import SourceTable
+from veilgrid.scenario.sources.options import SourceOptions, section_header
+from veilgrid.scenario.sources.reader import SeriesTable
+from veilgrid.scenario.sources.table import Request, SourceTable
 from veilgrid.tables.aliases import DEVICE_SYNONYMS
 from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.reader import Diagnostics, Row, Table, TableSchema, read_table
@@ -30,14 +29,9 @@ MEASURED_FILES: Final = {
     "heat_mw.csv": "MW",
 }
 """The tables that hold measurements, with the unit in which they are returned."""
-_UNIT_TEMPLATES: Final = {
-    "mw": "{}W",
-    "mvar": "{}var",
-    "mva": "{}VA",
-    "mwh": "{}Wh",
-    "mvarh": "{}varh",
-}
-"""The standard units, as templates for the prefix of a scenario's ``power_unit``."""
+_POWER_SUFFIXES: Final = ("mw", "mvar", "mva", "mwh", "mvarh")
+"""The standard units whose prefix is replaced by that of a scenario's ``power_unit``."""
+_PRICE_COLUMNS: Final = ("buy", "sell", "cost_linear", "import_fee", "export_fee")
 _SINGLE_MEMBER: Final = "home"
 """The name of the member if the load table is one meter's export and no owner is known."""
 _PLANT_KINDS: Final = ("pv", "wind", *DEVICE_SYNONYMS["pv"], *DEVICE_SYNONYMS["wind"])
@@ -132,21 +126,12 @@ class PartialScenario:
     def _configured_unit(self, column: str) -> str:
         """Return the unit that the settings define for a standard column, or an empty string."""
         power, price = self.settings.get("power_unit", ""), self.settings.get("price_unit", "")
-        prefix = power.lower().partition("w")[0] if power else ""
-        suffix = column.rpartition("_")[2]
-        if power and suffix in _UNIT_TEMPLATES:
-            return _UNIT_TEMPLATES[suffix].format(prefix)
-        if price and column.removeprefix("supplier_") in (
-            "buy",
-            "sell",
-            "cost_linear",
-            "import_fee",
-            "export_fee",
-        ):
-            return str(price)
+        prefix, suffix = power.lower().partition("w")[0], column.rpartition("_")[2]
+        if power and suffix in _POWER_SUFFIXES:
+            return str(prefix + suffix.removeprefix("m"))
         if price and column == "cost_quadratic":
             return f"{price}/{prefix or 'M'}W"
-        return ""
+        return str(price) if column.removeprefix("supplier_") in _PRICE_COLUMNS else ""
 
     def read_time_series(
         self,
@@ -171,14 +156,26 @@ class PartialScenario:
         owners = list(dict.fromkeys(bus for bus, _ in self._device_kinds)) if names is None else []
         if names is None and sum(not source.columns for source, _ in sources) == 1:
             unnamed = owners if len(owners) == 1 else [_SINGLE_MEMBER]
+        kinds = self._device_kinds if self.is_recording else ()
+        plants = {fold_name(bus) for bus, kind in kinds if kind.replace("_", " ") in _PLANT_KINDS}
         result, error_count, is_usable = SeriesTable(), len(self.diagnostics.errors), bool(sources)
         for source, data_file in sources:
+            sections = [
+                own for own in chain(*self.sources.values()) if own.file == source.file != ""
+            ]
             request = Request(
                 horizon=self.horizon,
                 unit=unit,
-                default_unit=self.series_unit(data_file, unit),
+                default_unit=self._series_unit(data_file, unit),
                 check=check,
                 is_recording=self.is_recording and file in MEASURED_FILES,
+                default_name=unnamed[0] if len(unnamed) == 1 else "",
+                is_open=names is None,
+                read_elsewhere=[
+                    entry for own in sections for entry in chain(*own.columns.values())
+                ],
+                meter_sections=self.meter_sections,
+                plant_owners=plants,
             )
             schema = TableSchema(
                 required=(),
@@ -188,17 +185,7 @@ class PartialScenario:
                 hours=self.horizon.hours,
             )
             try:
-                reader = SourceReader(
-                    table=SourceTable.open(data_file, source, schema, self.diagnostics),
-                    request=request,
-                    default_name=unnamed[0] if len(unnamed) == 1 else "",
-                    is_open=names is None,
-                    read_elsewhere=self._mapped_columns(source.file),
-                    meter_sections=self.meter_sections,
-                    plant_owners=self._plant_owners() if file == LOAD_FILE else (),
-                    unknown=result.unknown,
-                )
-                result.add(reader.parts(), reader.table, request)
+                result.read(SourceTable.open(data_file, source, schema, self.diagnostics), request)
             except InputError as error:
                 self.diagnostics.errors += error.findings
                 is_usable = False
@@ -214,16 +201,7 @@ class PartialScenario:
             if data_file is not None:
                 yield source, data_file
 
-    def _mapped_columns(self, name: str) -> list[str]:
-        """Return the columns that any section reads from a file."""
-        sources = [own for own in chain(*self.sources.values()) if name and own.file == name]
-        return [entry for source in sources for entry in chain(*source.columns.values())]
-
-    def _plant_owners(self) -> set[str]:
-        kinds = self._device_kinds if self.is_recording else ()
-        return {fold_name(bus) for bus, kind in kinds if kind.replace("_", " ") in _PLANT_KINDS}
-
-    def series_unit(self, data_file: InputFile, unit: str) -> str:
+    def _series_unit(self, data_file: InputFile, unit: str) -> str:
         """Return the unit of a file's numbers according to its name or the settings, if any."""
         if "/" in unit or not unit:
             return str(self.settings.get("price_unit", "")) if unit else ""

@@ -72,11 +72,11 @@ class _RecordingDraft(PartialScenario):
             return table
         for name, series in table.series.items() if table.is_valid else ():
             key, values = (file.removesuffix(".csv"), name), series.values
-            if settings_of(self.meter_sections, series.part.file).outliers != "keep":
+            if settings_of(self.meter_sections, series.file).outliers != "keep":
                 is_glitch, is_dead = find_faults(
                     np.where(series.is_gap, np.nan, values),
                     self.horizon,
-                    series.part.file,
+                    series.file,
                     series.location,
                     self.diagnostics,
                     is_plant=file == FORECAST_FILE or not (values > 0.0).any(),
@@ -97,9 +97,9 @@ class _RecordingDraft(PartialScenario):
         )
         for device in devices:
             load, plant = loads.get(device.bus), plants.get(device.name)
-            if not (load and plant) or role_of(plant.column.header) != "export":
+            if not (load and plant) or role_of(plant.term.header) != "export":
                 continue
-            if role_of(load.column.header) in ("import", "consumption") and not load.part.is_net:
+            if role_of(load.term.header) in ("import", "consumption") and not load.is_net:
                 drawn, fed_in = (1e3 * hours * series.values for series in (load, plant))
                 warn_of_netting(f"the meter of {device.bus}", drawn, fed_in, self.diagnostics)
 
@@ -132,13 +132,13 @@ def read_recording(
         for name, series in draft.tables[file].series.items()
     }
     gaps = {key: measured[key].is_gap for key in sorted(measured) if measured[key].is_gap.any()}
-    estimable = draft.glitches | {k: gaps[k] for k in gaps if measured[k].part.is_metered}
+    estimable = draft.glitches | {k: gaps[k] for k in gaps if measured[k].is_metered}
     if scenario_fields is not None:
         draft.warn_of_netting(scenario_fields["devices"], scenario_fields["horizon"].hours)
         scenario_fields = with_feed_in(
             scenario_fields,
             draft.feed_in_mw,
-            {name for (_, name), series in measured.items() if series.part.is_net},
+            {name for (_, name), series in measured.items() if series.is_net},
             (gaps, draft.dead, estimable),
             lambda interval, name: draft.cell_location(LOAD_FILE, interval, name),
             draft.diagnostics,
@@ -151,7 +151,7 @@ def read_recording(
         gaps=gaps,
         estimable=estimable,
         dead=draft.dead,
-        files={key: series.part.file for key, series in measured.items()},
+        files={key: series.file for key, series in measured.items()},
     )
 
 
@@ -228,10 +228,15 @@ def _whole_horizon(
     if _MINUTES_PER_DAY % step:
         problem = f"is {step}, but forecasts need intervals that divide a day"
         raise ScenarioError([Finding("scenario.toml key interval_minutes", problem)])
-    measured = [
-        own for file in MEASURED_FILES.keys() & tables.keys() for own in tables[file].extents
-    ]
-    prices = tables[TARIFF_FILE].extents if TARIFF_FILE in tables else []
+    measured, prices = (
+        [
+            own.extent
+            for file in files & tables.keys()
+            for own in tables[file].series.values()
+            if own.extent
+        ]
+        for files in ({*MEASURED_FILES}, {TARIFF_FILE})
+    )
     is_dated = all(extent.is_dated for extent in (*measured, *prices))
     if not measured or (has_interval_count and not is_dated):
         return horizon

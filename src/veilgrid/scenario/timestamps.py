@@ -2,58 +2,48 @@
 
 import re
 from datetime import UTC, date, datetime, timedelta, timezone
-from functools import lru_cache
 from typing import Final
 
 from veilgrid.grid.horizon import Horizon
+from veilgrid.scenario.tariff.calendar import MONTHS
 
-_DATE: Final = (
-    r"(?P<year>\d{4})(?P<s>[-/.])(?P<month>\d\d?)(?P=s)(?P<day>\d\d?)"
-    r"|(?P<year2>\d{4})(?P<month2>\d\d)(?P<day2>\d\d)"
-    r"|(?P<first>\d\d?)(?P<mark>[-/.])(?P<second>\d\d?)(?P=mark)(?P<year3>\d{4}|\d\d)"
+_DAY_NUMBER: Final = r"(?P<day>\d\d?)"
+_MONTH_NAME: Final = r"(?P<month>[^\W\d]{3,9})\.?"
+_DATES: Final = (
+    rf"(?P<year>\d{{4}})([-/.])(?P<month>\d\d?)\2{_DAY_NUMBER}",
+    r"(?P<year>\d{4})(?P<month>\d\d)(?P<day>\d\d)",
+    rf"{_DAY_NUMBER}(?P<mark>[-/.])(?P<month>\d\d?)(?P=mark)(?P<year>\d{{4}}|\d\d)",
+    rf"{_DAY_NUMBER}(?:\.|st|nd|rd|th)?[ /-]*{_MONTH_NAME}[ ,/-]*(?P<year>\d{{4}}|\d\d)",
+    rf"{_MONTH_NAME} {_DAY_NUMBER}(?:st|nd|rd|th)?,? (?P<year>\d{{4}})",
 )
 _CLOCK: Final = (
     r"(?P<hour>\d\d?)(?:[:.h]?(?P<minute>\d\d)(?:[:.]?(?P<seconds>\d\d)(?:[.,]\d+)?)?)?"
     r"(?:\s*(?P<half>[ap])\.?m\.?)?(?:\s*(?:Uhr|h))?"
 )
-_OFFSETS: Final = {
+ZONE_HOURS: Final = {
     **{"Z": 0, "UTC": 0, "GMT": 0, "WET": 0, "WEST": 1, "BST": 1, "MEZ": 1, "CET": 1},
     **{"MESZ": 2, "CEST": 2, "EET": 2, "EEST": 3, "EDT": -4, "EST": -5, "PDT": -7, "PST": -8},
     **{"CDT": -5, "MDT": -6, "MST": -7, "AEST": 10, "AEDT": 11, "NZST": 12, "NZDT": 13},
+    **{"ZULU": 0, "AWST": 8, "JST": 9},
 }
-_OFFSET: Final = rf"(?:[A-Z]{{3,4}}(?=[+-]))?(?P<zone>{'|'.join(_OFFSETS)}|[+-]\d\d(?::?\d\d)?)"
-_TIME: Final = re.compile(
-    rf"(?:[^\W\d]{{2,}}\.?,?\s+)?(?:{_DATE})"
-    rf"(?:(?:\s*[T,:_\s]\s*|(?<=\d{{8}})(?=\d{{4}})){_CLOCK}(?:\s*\(?{_OFFSET}\)?)?)?",
-    re.IGNORECASE,
+"""The hours by which the abbreviations of time zones are ahead of UTC."""
+_OFFSET: Final = rf"(?:[A-Z]{{3,4}}(?=[+-]))?(?P<zone>{'|'.join(ZONE_HOURS)}|[+-]\d\d(?::?\d\d)?)"
+_TIME: Final = rf"{_CLOCK}(?:\s*\(?{_OFFSET}\)?)?"
+_WEEKDAY: Final = r"(?:[^\W\d]{2,}\.?,?\s+)?"
+_SEPARATOR: Final = r"(?:\s*[T,:_\s]\s*|(?<=\d{8})(?=\d{4}))"
+_FORMS: Final = (
+    *(re.compile(f"{_WEEKDAY}{form}(?:{_SEPARATOR}{_TIME})?", re.IGNORECASE) for form in _DATES),
+    re.compile(rf"(?=.*:|\d\d?\s*(?:h|Uhr|[ap]\.?m\.?)$){_TIME}", re.IGNORECASE),
 )
-_TIME_OF_DAY: Final = re.compile(rf"{_CLOCK}(?:\s*\(?{_OFFSET}\)?)?", re.IGNORECASE)
-_HOUR: Final = re.compile(r"(\d\d?)\s*(?:h|Uhr|([ap]\.?m\.?))", re.IGNORECASE)
+"""A date with or without a time, or a time of day that cannot be an ordinary number."""
 _RANGE: Final = re.compile(
     r"(?P<long>.+?)\s+(?:-|–|—|bis|to|until)\s+\S.*|(?P<short>\d\d?:\d\d)\s*[-–]\s*\d\d?:\d\d"
 )
-_MONTHS: Final = {
-    name: month
-    for month, names in enumerate(
-        (
-            *(("jan", "jän"), ("feb",), ("mar", "mär", "mrz"), ("apr",), ("may", "mai"), ("jun",)),
-            *(("jul",), ("aug",), ("sep",), ("oct", "okt"), ("nov",), ("dec", "dez")),
-        ),
-        start=1,
-    )
-    for name in names
-}
-"""First letters of the months in English and German."""
-_DAY_AND_NAME: Final = re.compile(
-    r"(\d\d?)(?:\.|st|nd|rd|th)?[ /-]*([^\W\d]{3,9})\.?[ ,/-]*(\d{4}|\d\d)\b"
-)
-_NAME_AND_DAY: Final = re.compile(r"\b([^\W\d]{3,9})\.? (\d\d?)(?:st|nd|rd|th)?,? (\d{4})\b")
 _ZONE_NAME: Final = re.compile(r"(?<=[+-]\d{4}) (\([^()]*\)|[A-Z]{3,4})$|\[\w+/\w+\]$")
 """The name that JavaScript, Go and Java write after an offset."""
 _SERIAL_DATE: Final = re.compile(r"[34]\d{4}([.,]\d+)?")
 """Spreadsheet serial dates of the years 1982 to 2036."""
 _UNIX_TIME: Final = re.compile(r"1\d{9}(\d{3})?")
-_DATE_PARTS: Final = ("year", "month", "day")
 _DAY: Final = timedelta(days=1)
 
 
@@ -63,15 +53,14 @@ def interval_at(text: str, horizon: Horizon, earliest: int = 0) -> int | str:
     A time without a date means its first occurrence from interval ``earliest`` on, even if that is
     beyond the horizon.
     """
-    first = horizon.local_time(0).date()
-    time, other = (parse_time(text, day)[0] for day in (first, first + _DAY))
+    time = parse_time(text, horizon.local_time(0).date())[0]
     if time is None:
         return f"is {text[:40]!r}, the number of an interval or a time is needed"
     start, step = datetime.fromisoformat(horizon.start), timedelta(minutes=horizon.interval_minutes)
     while True:
         moment = time if time.tzinfo else time.replace(tzinfo=horizon.zone)
         interval, remainder = divmod(moment.astimezone(UTC) - start, step)
-        if time == other or interval >= earliest:
+        if interval >= earliest or not is_time_of_day(text):
             break
         time += _DAY
     if remainder:
@@ -80,21 +69,20 @@ def interval_at(text: str, horizon: Horizon, earliest: int = 0) -> int | str:
     return interval
 
 
-ParsedTime = datetime | None
+def is_time_of_day(text: str) -> bool:
+    """Return whether a text is a time without a date."""
+    return parse_time(text, date(2000, 1, 1)) != parse_time(text, date(2001, 1, 1))
 
 
-@lru_cache(maxsize=1 << 16)  # The meters of a table in long form share their times.
-def parse_time(text: str, day: date) -> tuple[ParsedTime, ParsedTime]:
+def parse_time(text: str, day: date) -> tuple[datetime | None, datetime | None]:
     """Parse a time both day-first and month-first. An invalid result is ``None``.
 
     The two results differ only if the text is ambiguous, as 05/04/2026 is. A range is read as its
     start. A time without an offset is local time, and one without a date falls on ``day``.
     """
-    span = _RANGE.fullmatch(text)
-    if span is not None:
+    if span := _RANGE.fullmatch(text):
         text = span["long"] or span["short"]
-    if any(letter.isalpha() for letter in text):
-        text = _replace_month_name(_ZONE_NAME.sub("", text))
+    text = _ZONE_NAME.sub("", text)
     if _SERIAL_DATE.fullmatch(text):
         minutes = round(float(text.replace(",", ".")) * 1440.0)
         moment = datetime(1899, 12, 30) + timedelta(minutes=minutes)  # noqa: DTZ001
@@ -102,49 +90,27 @@ def parse_time(text: str, day: date) -> tuple[ParsedTime, ParsedTime]:
     if _UNIX_TIME.fullmatch(text):
         moment = datetime.fromtimestamp(int(text[:10]), UTC)
         return moment, moment
-    match = _TIME.fullmatch(text)
+    match = next(filter(None, (form.fullmatch(text) for form in _FORMS)), None)
     if match is None:
-        hour = _HOUR.fullmatch(text)
-        text = f"{hour[1]}:00 {hour[2] or ''}".strip() if hour else text
-        clock_match = _TIME_OF_DAY.fullmatch(text) if ":" in text else None
-        parsed = (
-            None
-            if clock_match is None
-            else _build_datetime(clock_match, day.year, day.month, day.day)
-        )
-        return parsed, parsed
-    if match["first"] is None:
-        year, month, day_ = (int(match[part] or match[f"{part}2"]) for part in _DATE_PARTS)
-        parsed = _build_datetime(match, year, month, day_)
-        return parsed, parsed
-    first, second, year = (int(match[part]) for part in ("first", "second", "year3"))
-    year += 2000 * (year < 100)
-    day_first = _build_datetime(match, year, second, first)
-    return day_first, day_first if match["mark"] == "." else _build_datetime(
-        match, year, first, second
-    )
+        return None, None
+    parts, year, month, number = match.groupdict(), day.year, day.month, day.day
+    if "year" in parts:
+        year, number = int(parts["year"]) + 2000 * (len(parts["year"]) == 2), int(parts["day"])
+        name = parts["month"][:3].casefold()
+        month = int(name) if name.isdecimal() else MONTHS.get(name, -1) + 1
+    first = _build_datetime(match, year, month, number)
+    may_swap = parts.get("mark") in ("-", "/")
+    return first, _build_datetime(match, year, number, month) if may_swap else first
 
 
-def _replace_month_name(text: str) -> str:
-    """Rewrite a date that has a month name in ISO 8601. Other texts are returned unchanged."""
-    for pattern, order in ((_DAY_AND_NAME, (3, 2, 1)), (_NAME_AND_DAY, (3, 1, 2))):
-        match = pattern.search(text)
-        month = _MONTHS.get(match[order[1]][:3].casefold()) if match else None
-        if match and month:
-            year = int(match[order[0]])
-            date_ = f"{year + 2000 * (year < 100)}-{month:02}-{match[order[2]]}"
-            return text[: match.start()] + date_ + text[match.end() :]
-    return text
-
-
-def _build_datetime(match: "re.Match[str]", year: int, month: int, day: int) -> ParsedTime:
+def _build_datetime(match: re.Match[str], year: int, month: int, day: int) -> datetime | None:
     hour, minute, seconds = (int(match[part] or 0) for part in ("hour", "minute", "seconds"))
     if match["half"]:
         hour = hour % 12 + 12 * (match["half"].lower() == "p")
-    is_end_of_day = (hour, minute, seconds) == (24, 0, 0)
     try:
-        moment = datetime(year, month, day, hour % 24 if is_end_of_day else hour, minute, seconds)  # noqa: DTZ001
-        return moment.replace(tzinfo=_zone(match["zone"])) + timedelta(days=is_end_of_day)
+        if (hour, minute, seconds) == (24, 0, 0):
+            return datetime(year, month, day, tzinfo=_zone(match["zone"])) + _DAY
+        return datetime(year, month, day, hour, minute, seconds, tzinfo=_zone(match["zone"]))
     except (ValueError, OverflowError):
         return None
 
@@ -152,7 +118,7 @@ def _build_datetime(match: "re.Match[str]", year: int, month: int, day: int) -> 
 def _zone(text: str | None) -> timezone | None:
     if text is None:
         return None
-    if text.upper() in _OFFSETS:
-        return timezone(timedelta(hours=_OFFSETS[text.upper()]))
+    if text.upper() in ZONE_HOURS:
+        return timezone(timedelta(hours=ZONE_HOURS[text.upper()]))
     sign = -1 if text[0] == "-" else 1
     return timezone(sign * timedelta(hours=int(text[1:3]), minutes=int(text[3:].strip(":") or 0)))

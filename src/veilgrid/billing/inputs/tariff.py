@@ -20,7 +20,7 @@ from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.series.axis import ZONE_ADVICE
 from veilgrid.scenario.series.settings import Unclear
 from veilgrid.scenario.sources.options import TARIFF_FILE, SourceOptions
-from veilgrid.scenario.sources.parts import Request
+from veilgrid.scenario.sources.table import Request
 from veilgrid.scenario.tariff.options import name_options
 from veilgrid.scenario.tariff.table import TariffFile, fixed_prices, open_tariff
 from veilgrid.tables.reader import Diagnostics, Table
@@ -110,16 +110,14 @@ def _read_file(
         diagnostics.add_warning(file.name, "is not read: the buying and selling prices are fixed")
         return {}
     tariff = TariffFile(table, request)
-    if tariff.has_offsets and not is_zone_known:
+    if tariff.spans.has_offsets and not is_zone_known:
         problem = "has times with an offset from UTC, but the readings have none"
         raise InputError([Finding(file.name, problem, "name the readings' zone with --zone")])
     rates: dict[str, Floats] = {}
     positions = [titles.index(header) for header in headers.values()]
     if not is_fixed and (not headers or {*tariff.table.others} - {*positions}):
         prices = tariff.prices(positions)
-        if any(
-            not own.column.has_unit and own.column.values.any() for own in prices.series.values()
-        ):
+        if any(not own.has_unit and own.values.any() for own in prices.series.values()):
             problem = f"states no unit and is read in {request.default_unit}"
             diagnostics.add_warning(file.name, problem, _unit_advice(currency))
         rates = prices.values()

@@ -11,13 +11,14 @@ import numpy as np
 from veilgrid.errors import InputError
 from veilgrid.grid.network import Floats
 from veilgrid.grid.scenario_data import ScenarioData
+from veilgrid.scenario.files._device_rules import format_series
 from veilgrid.scenario.files.devices import SERIES_OF_KIND
 from veilgrid.scenario.partial import MEASURED_FILES, PartialScenario
 from veilgrid.scenario.sources.options import LOAD_FILE, TARIFF_FILE, SourceOptions, section_header
-from veilgrid.scenario.sources.parts import Request
 from veilgrid.scenario.sources.reader import SeriesTable, is_auxiliary
+from veilgrid.scenario.sources.table import Request
 from veilgrid.scenario.tariff.table import TariffFile, fixed_prices, open_tariff
-from veilgrid.tables.reader import Diagnostics, csv_text, format_number, suggest_name
+from veilgrid.tables.reader import Diagnostics, suggest_name
 from veilgrid.tables.units import format_power
 
 
@@ -51,9 +52,8 @@ def read_loads(draft: PartialScenario, file: str) -> Floats | None:
 
 
 def _not_negative_load(value: float) -> str:
-    return (
-        "" if value >= 0.0 else f"is {format_power(value)}, a load is >= 0 and feed-in is a device"
-    )
+    problem = "a load is >= 0 and feed-in is a device"
+    return "" if value >= 0.0 else f"is {format_power(value)}, {problem}"
 
 
 def _not_negative(value: float) -> str:
@@ -132,36 +132,22 @@ def read_tariff(draft: PartialScenario) -> tuple[Floats, Floats] | None:
     for source, file in draft.sources_of(TARIFF_FILE):
         try:
             tariff = TariffFile(open_tariff(file, source, currency, diagnostics), request)
-            draft.tables[TARIFF_FILE] = tariff.prices()
+            table = draft.tables[TARIFF_FILE] = tariff.prices()
+            return table.series["buy"].values, table.series["sell"].values
         except InputError as error:
             diagnostics.errors += error.findings
-    values = draft.tables.get(TARIFF_FILE, SeriesTable()).values()
-    return (values["buy"], values["sell"]) if values else None
+    return None
 
 
 def format_time_series(scenario: ScenarioData) -> dict[str, str]:
     """Return the text of each time series file. Forecasts are included only if a device has one."""
     names = [str(bus.name) for bus in scenario.network.buses]
-    files = {
-        "load_p_mw.csv": _format_series(names, scenario.load_p_mw),
-        "load_q_mvar.csv": _format_series(names, scenario.load_q_mvar),
-        "tariff.csv": _format_series(("buy", "sell"), (scenario.buy, scenario.sell)),
+    tables = {
+        "load_p_mw": dict(zip(names, scenario.load_p_mw, strict=True)),
+        "load_q_mvar": dict(zip(names, scenario.load_q_mvar, strict=True)),
+        "tariff": {"buy": scenario.buy, "sell": scenario.sell},
     }
-    for series_name in sorted(set(SERIES_OF_KIND.values())):
-        devices = [
-            device for device in scenario.devices if SERIES_OF_KIND.get(device.kind) == series_name
-        ]
-        if devices:
-            values = [getattr(device, series_name) for device in devices]
-            files[f"{series_name}.csv"] = _format_series(
-                [device.name for device in devices], values
-            )
-    return files
-
-
-def _format_series(names: Sequence[str], values: Floats | Sequence[Floats]) -> str:
-    """Format (column, interval) values as CSV text with a leading interval column."""
-    columns = [list(map(format_number, column.tolist())) for column in values]
-    count = len(columns[0]) if columns else 0
-    rows = ([str(t), *(column[t] for column in columns)] for t in range(count))
-    return csv_text(("interval", *names), rows)
+    for device in sorted(scenario.devices, key=lambda own: SERIES_OF_KIND.get(own.kind, "")):
+        if series := SERIES_OF_KIND.get(device.kind):
+            tables.setdefault(series, {})[device.name] = getattr(device, series)
+    return {f"{name}.csv": format_series(columns) for name, columns in tables.items()}

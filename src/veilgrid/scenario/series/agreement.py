@@ -8,14 +8,18 @@ from veilgrid.scenario.series.axis import RowTimes, TimeContext
 from veilgrid.scenario.series.settings import TableSettings
 from veilgrid.scenario.series.shapes import Grid
 from veilgrid.scenario.series.time_columns import TimeColumns, names_start, parse_zone
-from veilgrid.scenario.series.times import DAY, localise, usual_step
+from veilgrid.scenario.series.times import DAY, localise, parse_cells, usual_step
 
 _ZONE_MINUTES_MAX = 15 * 60
 _AGREEING_SHARE_MIN = 0.95
 
 
 def reconcile_times(
-    grid: Grid, found: TimeColumns, times: RowTimes, settings: TableSettings, context: TimeContext
+    grid: Grid,
+    found: TimeColumns,
+    times: RowTimes,
+    settings: TableSettings,
+    context: TimeContext,  # noqa: ARG001
 ) -> None:
     """Require each rival column to state the same times, or the other edges of the intervals.
 
@@ -28,7 +32,7 @@ def reconcile_times(
     for position in found.rivals:
         if position == times.position or not step:
             continue
-        leads, is_comparable = _leads(grid, position, times, context)
+        leads, is_comparable = _leads(grid, position, times)
         if not len(leads):
             continue
         lead = float(np.median(leads))
@@ -50,12 +54,12 @@ def reconcile_times(
             raise InputError([error])
 
 
-def _leads(grid: Grid, position: int, times: RowTimes, context: TimeContext) -> tuple[Floats, bool]:
+def _leads(grid: Grid, position: int, times: RowTimes) -> tuple[Floats, bool]:
     """Return the minutes by which a column is later in each row; none if it has no such times.
 
     The second result is false if only one of the two is related to UTC, so that a zone may differ.
     """
-    day_first, month_first, offsets = context.parser.parse(grid.columns[position])
+    day_first, month_first, offsets = parse_cells(grid.columns[position])
     walls = min(
         day_first, month_first, key=lambda w: np.nan_to_num(abs(w - times.clock), nan=1e9).sum()
     )

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from enum import Enum, auto
 from typing import Any, Final, NoReturn
+from zoneinfo import ZoneInfo
 
 import numpy as np
 from numpy.typing import NDArray
@@ -13,19 +14,25 @@ from numpy.typing import NDArray
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats, Integers
-from veilgrid.scenario.series import time_columns
 from veilgrid.scenario.series.labels import METERING_POINT
 from veilgrid.scenario.series.layouts import ZONE_OF_METERING_POINT
 from veilgrid.scenario.series.resampling import first_instant
 from veilgrid.scenario.series.settings import TableSettings, Unclear
 from veilgrid.scenario.series.shapes import Grid
-from veilgrid.scenario.series.time_columns import NUMBERED_ROW_MINUTES, TimeColumns
+from veilgrid.scenario.series.time_columns import (
+    NUMBERED_ROW_MINUTES,
+    TimeColumns,
+    assign_roles,
+    in_time_zone,
+    is_time,
+    parse_zone,
+)
 from veilgrid.scenario.series.times import (
     DAY,
     TIME_ADVICE,
     Axis,
     Fault,
-    TimeParser,
+    both_passes,
     choose_date_order,
     format_instant,
     is_midnight,
@@ -33,6 +40,7 @@ from veilgrid.scenario.series.times import (
     minutes_of_periods,
     moment_of,
     on_first_day,
+    parse_cells,
     period_numbers,
     usual_step,
     wall_period,
@@ -40,12 +48,14 @@ from veilgrid.scenario.series.times import (
 )
 from veilgrid.scenario.time_axis import DST_ZONES
 from veilgrid.tables.diagnostics import Diagnostics, format_more_rows, format_names, quote_text
+from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.reader import TOTALS_LABEL, parse_quantity
 
 ZONE_ADVICE: Final = "if the clocks change in it, name the time zone with --zone"
-_ONE_ROW_ADVICE: Final = "give every interval exactly one row"
 _UNREADABLE_SHARE_MAX: Final = 0.1
 _DEFAULT_STEP: Final = 15.0
+_UNKNOWN_ZONE: Final = re.compile(r"[(\[]\s*([A-Z]{1,3}[SD]T)\s*[)\]]")
+_ZONE_TITLE: Final = re.compile(r"time.?zone|zeitzone|tijdzone|\btz\b|\btimes?\b|zeit", re.I)
 _END_OF_DAY: Final = re.compile(r"(^|[ T])24:00")
 _RANGE: Final = re.compile(r"\d\d:\d\d(:\d\d)? ?(-|–|to|bis) ?\d.*\d:\d\d|:\d\d[-–]\d\d?:\d\d-")
 
@@ -90,7 +100,6 @@ class TimeContext:
     horizon: Horizon | None = None
     first_day: date | None = None
     is_period_open: bool = False
-    parser: TimeParser = field(default_factory=TimeParser)
     faults: list[Fault] = field(default_factory=list)
     offsets: dict[float, float] = field(default_factory=dict)
     file_zones: dict[str, tzinfo | None] = field(default_factory=dict)
@@ -102,21 +111,16 @@ def find_time_columns(
     grid: Grid, settings: TableSettings, reserved: Collection[int]
 ) -> TimeColumns:
     """Return the time columns that the settings name, or find them beside the ``reserved`` ones."""
-    configured = {
-        role: grid.require_column(name, role)
-        for role, name in (("date", settings.date), ("time", settings.time), ("end", settings.end))
-        if name
-    }
-    rows = grid.rows
-    sample = [*rows[:30], *rows[30 :: len(rows) // 30 + 1]]
-    found = time_columns.find_time_columns(grid.header, sample, reserved, configured)
-    if "date" not in found.positions or not found.positions.keys() <= {"date", "time"}:
-        return found
-    day = found.positions["date"]
-    others = [p for p in range(len(grid.header)) if p != day and p not in reserved]
-    for position in [found.positions["time"]] if "time" in found.positions else others[:20]:
-        if _counts_through_days(grid.columns[position][:3000], grid.columns[day][:3000]):
-            return replace(found, positions={"date": day, "interval": position})
+    names = {"date": settings.date, "time": settings.time, "end": settings.end}
+    configured = {role: grid.require_column(name, role) for role, name in names.items() if name}
+    columns = {p: cells for p, cells in enumerate(grid.columns) if p not in reserved}
+    found = assign_roles(grid.header, columns, configured)
+    if found.positions.keys() in ({"date"}, {"date", "time"}):
+        day, clock = found.positions["date"], found.positions.get("time")
+        for position in [p for p in columns if p != day][:20] if clock is None else [clock]:
+            if _counts_through_days(grid.columns[position][:3000], grid.columns[day][:3000]):
+                positions = {"date": day, "interval": position}
+                return replace(found, positions=positions, held=found.held | {position})
     return found
 
 
@@ -135,9 +139,8 @@ def _counts_through_days(cells: Sequence[str], days: Sequence[str]) -> bool:
 def zone_of_offsets(offsets: Mapping[float, float]) -> tzinfo:
     """Return the offset that the times state, or a zone that explains how it changes."""
     if len(set(offsets.values())) > 1:
-        for name in DST_ZONES:
-            zone = time_columns.parse_zone(name)
-            if zone and all(wall_time(moment_of(t, zone)) - t == o for t, o in offsets.items()):
+        for zone in map(ZoneInfo, DST_ZONES):
+            if all(wall_time(moment_of(t, zone)) - t == o for t, o in offsets.items()):
                 return zone
     return timezone(timedelta(minutes=offsets[min(offsets)]))
 
@@ -166,36 +169,33 @@ class RowTimes:
     def __init__(
         self, grid: Grid, found: TimeColumns, settings: TableSettings, context: TimeContext
     ) -> None:
-        self._grid, self._columns, self._context = grid, grid.columns, context
-        self._settings = settings
-        self._roles = dict(found.positions)
-        self.positions = {*found.positions.values()} | {
-            position
-            for position in found.redundant
-            if "time" not in self._roles or not _holds_energy(grid.columns[position])
-        }
+        self._grid, self._settings, self._context = grid, settings, context
+        self._roles, self.positions = found.positions, found.held
         role = next((r for r in ("time", "end", "date", "interval") if r in self._roles), "")
         self.position = self._roles.get(role, 0)
+        self._cells = grid.columns[self.position]
+        self._date = self._roles.get("date") if role != "date" else None
         self._elapsed: Floats | None = None
-        self._has_date_column = role != "date" and "date" in self._roles
-        self._offsets = np.full(len(grid.rows), np.nan)
+        self._offsets, self._stated_lengths = np.full((2, len(grid.rows)), np.nan)
         self.form = TimeForm.DATED
-        self.is_order_guessed = False
-        self.is_edge_open = False
-        self.zone = self._stated_zone()
+        self.is_order_guessed = self.is_edge_open = False
+        self.zone = parse_zone(settings.time_zone) or self._stated_zone()
         self._walls = self._read_walls(role)
-        is_range = any(map(_RANGE.search, grid.columns[self.position][:3]))
+        self.clock = self._walls if self._elapsed is None else self._walls + self._elapsed
+        is_range = any(map(_RANGE.search, self._cells[:3]))
         is_start = found.has_start_times or is_range or self._elapsed is not None
         stated = "end" if role == "end" else "start" if is_start else ""
         self.edge = settings.times or grid.layout.times or stated
         self.is_dated = ~np.isnan(self._walls)
-        unreadable = self._skip_notes()
-        if not self.is_dated.any():
-            self._reject(unreadable or [0])
-        self._stated_lengths = np.full(len(grid.rows), np.nan)
-        self._read_ends(found.redundant | {self._roles.get("end", self.position)})
-        self.zone = self._find_zone()
-        self.clock = self._walls if self._elapsed is None else self._walls + self._elapsed
+        unreadable = [row for row in np.flatnonzero(~self.is_dated) if not self._skip_note(row)]
+        is_rare = len(unreadable) <= _UNREADABLE_SHARE_MAX * len(grid.rows)
+        if not self.is_dated.any() or (
+            unreadable and not (is_rare and self.form is TimeForm.DATED)
+        ):
+            more = format_more_rows(len(unreadable) - 1)
+            raise InputError([self._describe_unreadable(min(unreadable, default=0), more)])
+        self._read_ends()
+        self.zone = context.file_zones[grid.file] = self._find_zone()
         if unreadable:
             self._report_unreadable(unreadable)
 
@@ -214,37 +214,36 @@ class RowTimes:
 
     def _describe_unreadable(self, row: int, more: str = "") -> Finding:
         position = self.position
-        if self._has_date_column and not time_columns.is_time(
-            self._columns[self._roles["date"]][row]
-        ):
-            position = self._roles["date"]
+        if self._date is not None and not is_time(self._grid.columns[self._date][row]):
+            position = self._date
         where = self._grid.location(position, self._grid.rows[row][0])
-        text = quote_text(self._columns[position][row])
+        text = quote_text(self._grid.columns[position][row])
         if self.form is TimeForm.NUMBERED:
             return Finding(where, f"is {text}, must be 0, 1, 2 ...{more}")
         return Finding(where, f"is {text}, but a date and a time are needed{more}", TIME_ADVICE)
 
-    def _reject(self, rows: Sequence[int]) -> NoReturn:
-        raise InputError([self._describe_unreadable(rows[0], format_more_rows(len(rows) - 1))])
+    def _ask(self, place: str, problem: str, remedy: str, **proposal: str) -> NoReturn:
+        raise InputError(
+            [self._settings.unclear(self._grid.file, place, problem, remedy, **proposal)]
+        )
 
     def _read_walls(self, role: str) -> Floats:
-        context, cells = self._context, self._columns[self.position]
-        period = np.nan, np.nan
+        context, period = self._context, (np.nan, np.nan)
         if context.horizon:
-            period = wall_period(time_columns.in_time_zone(context.horizon, self.zone))
+            period = wall_period(in_time_zone(context.horizon, self.zone))
         elif context.first_day:
             period = (wall_time(datetime.combine(context.first_day, time())),) * 2
-        if not role or (role == "interval" and not time_columns.is_time(cells[0])):
+        if not role or (role == "interval" and not is_time(self._cells[0])):
             self.form = TimeForm.NUMBERED if role else TimeForm.IN_ORDER
-            self._elapsed = self._numbered_intervals(cells)
+            self._elapsed = self._numbered_intervals()
             return np.asarray(period[0] + 0 * self._elapsed)
         walls, self._offsets = self._parse(self.position, period)
         if role == "date" and "interval" in self._roles:
-            numbers = period_numbers(self._columns[self._roles["interval"]])
+            numbers = period_numbers(self._grid.columns[self._roles["interval"]])
             self._elapsed = minutes_of_periods(numbers)
             return np.asarray(walls + 0 * numbers)
-        if self._has_date_column:
-            days = self._parse(self._roles["date"], period)[0] // DAY * DAY
+        if self._date is not None:
+            days = self._parse(self._date, period)[0] // DAY * DAY
             return np.asarray(np.where(walls <= DAY, days + walls, walls))
         if np.nanmax(walls, initial=-1.0) > DAY or np.isnan(walls).all():
             return np.where(walls > DAY, walls, np.nan)
@@ -256,29 +255,25 @@ class RowTimes:
         return on_first_day(walls, period[0])
 
     def _parse(self, position: int, period: tuple[float, float]) -> tuple[Floats, Floats]:
-        day_first, month_first, offsets = self._context.parser.parse(self._columns[position])
+        cells = self._grid.columns[position]
+        day_first, month_first, offsets = parse_cells(cells)
         if self._settings.dates:
             return day_first if self._settings.dates == "day first" else month_first, offsets
         walls = choose_date_order(day_first, month_first, period)
         if walls is None:
-            text = quote_text(self._columns[position][0])
-            where = self._grid.location(position, self._grid.rows[0][0])
+            where, text = self._grid.location(position, self._grid.rows[0][0]), quote_text(cells[0])
             problem = f"is {text}; it is not clear whether the day or the month is first"
-            remedy = "write dates as 2026-06-01"
-            error = self._settings.unclear(
-                self._grid.file, where, problem, remedy, dates="day first"
-            )
-            raise InputError([error])
+            self._ask(where, problem, "write dates as 2026-06-01", dates="day first")
         is_both = np.array_equal(np.isnan(day_first), np.isnan(month_first))
         self.is_order_guessed |= is_both and not np.array_equal(day_first, month_first, True)
         return walls, offsets
 
-    def _numbered_intervals(self, cells: Sequence[str]) -> Floats:
+    def _numbered_intervals(self) -> Floats:
         """Return the minutes from the start of the horizon to rows that have no time.
 
         If the rows are numbered without a gap, their count determines their length.
         """
-        horizon, file = self._context.horizon, self._grid.file
+        horizon, file, cells = self._context.horizon, self._grid.file, self._cells
         is_in_order = self.form is TimeForm.IN_ORDER
         if horizon is None or (is_in_order and len(cells) not in (1, horizon.interval_count)):
             remedy = "add a column time with times such as 2026-06-01T00:15+02:00"
@@ -286,9 +281,11 @@ class RowTimes:
             raise InputError([Unclear(file, "has no time column", advice, remedy=remedy)])
         length = float(horizon.interval_minutes)
         if is_in_order:
-            rule = "has one row for each interval, in order"
-            if len(cells) == 1:
-                rule = "applies to all intervals"
+            rule = (
+                "has one row for each interval, in order"
+                if cells[1:]
+                else "applies to all intervals"
+            )
             self._context.diagnostics.add_warning(file, f"has no time column: it {rule}")
             return length * np.arange(len(cells), dtype=np.float64)
         numbers = period_numbers(cells)
@@ -301,34 +298,25 @@ class RowTimes:
                 return numbers * (horizon.minutes / len(known))
         return numbers * length
 
-    def _skip_notes(self) -> list[int]:
-        """Report totals and notes, and return the other rows without a readable time."""
-        grid, unreadable = self._grid, []
-        for row in np.flatnonzero(~self.is_dated).tolist():
-            line, cells = grid.rows[row]
-            numbers = [parse_quantity(cell)[0] for cell in self._other_cells(row)]
-            is_last_total = row == len(grid.rows) - 1 and not self._columns[self.position][row]
-            is_note = cells[0].startswith("#") or np.isnan(numbers).all()
-            if is_last_total or any(map(TOTALS_LABEL.fullmatch, cells)):
-                problem = "is not read because it holds totals"
-            elif cells in [grid.header, *(title for _, title in grid.titles)] or (
-                is_note and not re.match(r"\d", cells[0])
-            ):
-                problem = (
-                    f"is not read because it holds no reading: {quote_text(max(cells, key=len))}"
-                )
-            else:
-                unreadable.append(row)
-                continue
-            self._context.diagnostics.add_warning(f"{grid.file} row {line}", problem)
-        return unreadable
+    def _skip_note(self, row: int) -> bool:
+        """Return whether a row without a time holds totals or a note, and report it if so."""
+        grid = self._grid
+        line, cells = grid.rows[row]
+        has_numbers = any(np.isfinite(parse_quantity(cell)[0]) for cell in self._other_cells(row))
+        is_last_total = row == len(grid.rows) - 1 and not self._cells[row]
+        is_note = cells[0].startswith("#") or not (has_numbers or re.match(r"\d", cells[0]))
+        if is_last_total or any(map(TOTALS_LABEL.fullmatch, cells)):
+            problem = "is not read because it holds totals"
+        elif is_note or cells in [grid.header, *(title for _, title in grid.titles)]:
+            problem = f"is not read because it holds no reading: {quote_text(max(cells, key=len))}"
+        else:
+            return False
+        self._context.diagnostics.add_warning(f"{grid.file} row {line}", problem)
+        return True
 
     def _report_unreadable(self, rows: Sequence[int]) -> None:
         """Reject rows without a time, unless their neighbours show that the period needs none."""
         dated = np.flatnonzero(self.is_dated)
-        is_rare = len(rows) <= _UNREADABLE_SHARE_MAX * len(self.is_dated)
-        if not (self.form is TimeForm.DATED and is_rare):
-            self._reject(rows)
         instants = self._instants(dated)[0]
         step = usual_step(instants)
         beyond = np.inf if instants[-1] >= instants[0] else -np.inf
@@ -348,41 +336,41 @@ class RowTimes:
                 error.where, f"{error.problem}, so the row is not read"
             )
 
-    def _read_ends(self, positions: frozenset[int]) -> None:
+    def _read_ends(self) -> None:
         """Note the stated lengths, and leave out rows of a day or more among much shorter ones."""
-        for position in sorted(positions - {self.position}):
-            cells = self._columns[position]
-            if self._has_date_column or not re.search(r"\d{4}.*\d[:.]\d", cells[0]):
+        for position in sorted(self.positions - {self.position}) if self._date is None else ():
+            cells = self._grid.columns[position]
+            if not re.search(r"\d{4}.*\d[:.]\d", cells[0]):
                 continue
-            ends = choose_date_order(*self._context.parser.parse(cells)[:2], (np.nan, np.nan))
+            day_first, month_first, _ = parse_cells(cells)
+            ends = choose_date_order(day_first, month_first, (np.nan, np.nan))
             lengths = (self._walls if ends is None else ends) - self._walls
             if position == self._roles.get("end"):
                 self._stated_lengths = lengths
-            is_total = lengths >= DAY - 60
-            if is_total.any() and 2 * ((lengths > 0) & (lengths <= 60)).sum() > len(lengths):
-                where = f"{self._grid.file} row {self._grid.rows[int(is_total.argmax())][0]}"
+            totals = np.flatnonzero(lengths >= DAY - 60)
+            if len(totals) and np.mean((lengths > 0) & (lengths <= 60)) > 0.5:
+                where = f"{self._grid.file} row {self._grid.lines[totals[0]]}"
                 problem = "is not read because it holds the total of a day or more"
-                more = format_more_rows(int(is_total.sum()) - 1)
+                more = format_more_rows(len(totals) - 1)
                 self._context.diagnostics.add_warning(where, problem + more)
-                self.is_dated &= ~is_total
+                self.is_dated[totals] = False
 
     def _stated_zone(self) -> tzinfo | None:
-        """Return the zone that the settings, the header of a time column or a title name."""
-        grid, settings = self._grid, self._settings
-        if settings.time_zone:
-            return time_columns.parse_zone(settings.time_zone)
-        positions = [self.position, *self._roles.values()] if self._roles else []
-        headers = [grid.full_header(position) for position in positions]
-        stated = time_columns.zone_of_file(grid.titles, grid.header, grid.rows)
-        zone = next(filter(None, map(time_columns.parse_zone, headers)), stated)
-        if zone is None and (name := time_columns.unknown_zone(" ".join(headers))):
-            problem = f"names the time zone {name}, which is unknown or ambiguous"
-            advice = settings.advise(grid.file, 'time_zone = "..."')
+        """Return the zone that the header of a time column, a title or a column of zones names."""
+        grid = self._grid
+        headers = [
+            grid.full_header(p) for p in (self.position, *self._roles.values()) if self._roles
+        ]
+        titles = filter(_ZONE_TITLE.search, (" ".join(cells) for _, cells in grid.titles))
+        pairs = zip(map(fold_name, grid.header), grid.rows[0][1], strict=False)
+        cells = [cell for name, cell in pairs if name in ("timezone", "tz", "zeitzone")]
+        zone = next(filter(None, map(parse_zone, [*headers, *titles, *cells])), None)
+        if zone is None and (name := _UNKNOWN_ZONE.search(" ".join(headers))):
+            problem = f"names the time zone {name[1]}, which is unknown or ambiguous"
+            advice = self._settings.advise(grid.file, 'time_zone = "..."')
             remedy = "name the zone in the header, as in time (Europe/Dublin)"
-            proposal = {"time_zone": "UTC"}
-            raise InputError(
-                [Unclear(self.location(), problem, advice, grid.file, proposal, remedy)]
-            )
+            where, proposal = self.location(), {"time_zone": "UTC"}
+            raise InputError([Unclear(where, problem, advice, grid.file, proposal, remedy)])
         return zone
 
     def _find_zone(self) -> tzinfo | None:
@@ -392,20 +380,19 @@ class RowTimes:
         if len(rows):
             changes = np.flatnonzero(np.diff(self._offsets[rows]))[:20]
             samples = rows[np.unique([0, *changes, *(changes + 1), len(rows) - 1]).astype(int)]
-            own = {
-                float(self._walls[r] - self._offsets[r]): float(self._offsets[r]) for r in samples
-            }
+            offsets = self._offsets[samples]
+            own = dict(
+                zip((self._walls[samples] - offsets).tolist(), offsets.tolist(), strict=True)
+            )
             context.offsets |= own if any(own.values()) else {}
             if len(rows) == self.is_dated.sum() or not (zone or context.zone):
                 zone = zone_of_offsets(own)
         texts = [*grid.header, *grid.rows[0][1], *(c for _, cells in grid.titles for c in cells)]
         point = METERING_POINT.search(" ".join(texts))
         implied = grid.layout.zone or ZONE_OF_METERING_POINT.get(point[0][:2] if point else "", "")
-        context.stated_zones.update(filter(None, [time_columns.parse_zone(implied)]))
+        context.stated_zones.update(filter(None, [parse_zone(implied)]))
         is_fixed = implied.startswith("UTC")  # A format's own clock is not the local one.
-        zone = zone or (None if is_fixed else context.zone) or time_columns.parse_zone(implied)
-        context.file_zones[grid.file] = zone
-        return zone
+        return zone or (None if is_fixed else context.zone) or parse_zone(implied)
 
     def repeats(self, rows: Integers) -> bool:
         """Return whether times repeat throughout, rather than in one hour or by mistake."""
@@ -428,12 +415,12 @@ class RowTimes:
         if len(steps) > 1 and (steps.min() if is_strict else np.median(steps)) >= 2:
             instants = np.round(instants)  # A logger writes its rows a little late.
         for index in np.flatnonzero(is_skipped & ~is_blank[rows])[:1]:
-            advice = self._settings.advise(
-                self._grid.file, 'a fixed offset such as time_zone = "UTC+1"'
-            )
             problem = f"is a time that daylight saving skips in {self.zone}"
             moment = moment_of(instants[index] - DAY, self.zone or UTC)  # It is in standard time.
-            proposal = {"time_zone": str(timezone(moment.utcoffset() or timedelta()))}
+            fixed = str(timezone(moment.utcoffset() or timedelta()))
+            advice = self._settings.advise(self._grid.file, f'time_zone = "{fixed}"')
+            advice = f"if the clock of the file never changes, {advice}"
+            proposal = {"time_zone": fixed}
             self._add_fault(rows[index], instants[index], problem, advice, proposal=proposal)
         order = np.lexsort((is_blank[rows], instants))
         order = order[~is_skipped[order]] if not is_skipped.all() else order
@@ -444,7 +431,7 @@ class RowTimes:
         is_rare = bool(self.zone) and is_repeated.mean() <= 0.25
         for index in np.flatnonzero(is_repeated & (is_checked | ~is_blank[rows]))[:1000]:
             row, other = rows[index], rows[index - 1]
-            text, line = self._columns[self.position][row], self._grid.rows[other][0]
+            text, line = self._cells[row], self._grid.rows[other][0]
             problem = f"{text} is already in row {line}"
             if is_strict or not self.zone or self._other_cells(row) != self._other_cells(other):
                 self._add_fault(row, instants[index], problem, is_skippable=is_rare)
@@ -454,14 +441,11 @@ class RowTimes:
         rows, instants = rows[~is_repeated], instants[~is_repeated]
         step = usual_step(instants) or self._single_step()
         zone = self._context.zone or self.zone or UTC
-        self._check_clock_change(rows, instants, step)
+        self._check_clock_changes(rows, instants, step, is_strict=is_strict)
         # A column of differences begins with an empty row.
         first = float(instants[int(len(rows) > 1 and sizes[rows[0]] < 0 and not is_strict)])
         edge = self.edge or self._detect_edge(instants, first, zone, step, is_strict=is_strict)
-        lengths = self._stated_lengths[rows]
-        return Axis(
-            rows=rows, instants=instants, step=step, edge=edge, zone=zone, stated_lengths=lengths
-        )
+        return Axis(rows, instants, step, edge, zone, self._stated_lengths[rows])
 
     def _other_cells(self, row: int) -> list[str]:
         return [cell for i, cell in enumerate(self._grid.rows[row][1]) if i not in self.positions]
@@ -478,7 +462,7 @@ class RowTimes:
             steps = np.diff(np.sort(instants[~is_skipped]))
             return int(is_skipped.sum() + (steps != usual_step(instants)).sum())
 
-        zones = [None, *map(time_columns.parse_zone, DST_ZONES[:4])]
+        zones = [None, *map(ZoneInfo, DST_ZONES[:4])]
         self.zone = min(zones, key=count_flaws)
         if self.zone:
             problem = f"has clock changes like those of {self.zone}, which is taken as its zone"
@@ -500,56 +484,51 @@ class RowTimes:
             walls = walls + self._elapsed[rows]  # The numbers are hours of the clock.
         else:
             walls = walls + DAY * (_ends_its_day(walls) & np.isnan(offsets))
-        if not np.isnan(offsets).any():
-            return walls - offsets, np.zeros(len(rows), bool)
-        best = None
-        for shift in (0.0, usual_step(walls)):  # An end time may keep its interval's offset.
-            instants, is_skipped = localise(walls - shift, zone)
-            instants = np.where(np.isnan(offsets), instants + shift, walls - offsets)
-            is_skipped &= np.isnan(offsets)
-            if not shift and is_skipped.any():
-                # 02:00 is the moment at which clocks jump, unless it begins a row as 03:00 does.
-                is_taken = np.isin(instants, instants[~is_skipped]) & (self.edge != "end")
-                is_skipped &= (walls % 60 != 0) | is_taken
-            flaws = len(rows) - len(np.unique(instants[~is_skipped]))
-            if best is None or flaws < best[0]:
-                best = flaws, instants, is_skipped
-            if not flaws or self.edge == "start":
-                break
-        return (best[1], best[2]) if best else (instants, is_skipped)
+        is_local = np.isnan(offsets)
+        if not is_local.any():
+            return walls - offsets, is_local
+        instants, is_skipped = localise(walls, zone)
+        instants = np.where(is_local, instants, walls - offsets)
+        is_skipped &= is_local
+        if is_skipped.any():
+            # 02:00 is the moment at which clocks jump, unless it begins a row as 03:00 does.
+            is_taken = np.isin(instants, instants[~is_skipped]) & (self.edge != "end")
+            is_skipped &= (walls % 60 != 0) | is_taken
+        count = len(np.unique(instants[~is_skipped]))
+        if count < len(rows) and self.edge != "start":  # An end may keep its interval's offset.
+            starts, is_gone = localise(walls - (step := usual_step(walls)), zone)
+            ends = np.where(is_local, starts + step, instants)
+            if len(np.unique(ends[~(is_gone & is_local)])) > count:
+                return ends, is_gone & is_local
+        return instants, is_skipped
+
+    @property
+    def _one_row_advice(self) -> str:
+        return "give every interval exactly one row" + ("" if self.zone else f"; {ZONE_ADVICE}")
 
     def _add_fault(
         self, row: int, instant: float, problem: str, advice: str = "", **details: Any
     ) -> None:
-        advice = advice or _ONE_ROW_ADVICE + ("" if self.zone else f"; {ZONE_ADVICE}")
-        where, file = self.location(row), self._grid.file
-        self._context.faults.append(
-            Fault(float(instant), where, problem, advice, file=file, **details)
-        )
+        fault = Fault(float(instant), self.location(row), problem, advice or self._one_row_advice)
+        self._context.faults.append(replace(fault, file=self._grid.file, **details))
 
     def uneven_rows(self, axis: Axis, index: int, shift: float) -> Fault:
         """Describe a row that is not followed by the next interval's; times are ``shift`` late."""
-        line, (this, following) = (
-            self._grid.rows[axis.rows[index]][0],
-            axis.instants[index : index + 2],
+        row, file, advice = axis.rows[index], self._grid.file, self._one_row_advice
+        this, end = axis.instants[index : index + 2] - shift
+        if (end - this) % axis.step:
+            return Fault(this, self.location(row), "begins rows of uneven length", advice)
+        absent = np.arange(this + axis.step, end, axis.step)[:10_000]
+        names = format_names(format_instant(instant, axis.zone) for instant in absent)
+        where, problem = (
+            f"{file} row {self._grid.lines[row]}",
+            f"is followed by a gap, missing: {names}",
         )
-        advice = _ONE_ROW_ADVICE + ("" if self.zone else f"; {ZONE_ADVICE}")
-        if (following - this) % axis.step:
-            where = self._grid.location(self.position, line)
-            return Fault(this - shift, where, "begins rows of uneven length", advice)
-        begin, end = this + axis.step - shift, following - shift
-        absent = format_names(
-            format_instant(t, axis.zone) for t in np.arange(begin, end, axis.step)[:10_000]
-        )
-        problem = f"is followed by a gap, missing: {absent}"
-        file = self._grid.file
-        return Fault(
-            begin, f"{file} row {line}", problem, advice, end, file, {"missing": "estimate"}
-        )
+        return Fault(absent[0], where, problem, advice, end, file, {"missing": "estimate"})
 
     def _single_step(self) -> float:
-        text = self._columns[self.position][int(self.is_dated.argmax())]
-        edges = self._context.parser.parse(re.split(r" (?:-|–|to|bis) ", text))[0]
+        text = self._cells[int(self.is_dated.argmax())]
+        edges = parse_cells(re.split(r" (?:-|–|to|bis) ", text))[0]
         if len(edges) == 2 and edges[1] > edges[0]:
             return float(edges[1] - edges[0])
         if self._roles.keys() == {"date"} and ":" not in text:
@@ -560,13 +539,22 @@ class RowTimes:
         self._context.diagnostics.add_warning(self._grid.file, problem)
         return _DEFAULT_STEP
 
-    def _check_clock_change(self, rows: Integers, instants: Floats, step: float) -> None:
-        """Without a zone, an hour that is absent early on a Sunday is no gap."""
+    def _check_clock_changes(
+        self, rows: Integers, instants: Floats, step: float, *, is_strict: bool
+    ) -> None:
+        """Report an hour that an unknown zone may skip, or whose two passes have no order."""
         if self.zone is None and step <= 60:
             is_sunday_night = (instants[:-1] // DAY % 7 == 3) & (instants[:-1] % DAY <= 180)
             for index in np.flatnonzero(is_sunday_night & (np.diff(instants) == step + 60)):
                 problem = "is followed by a gap of one hour, as when the clocks change"
                 self._add_fault(rows[index], instants[index], problem)
+        elif self.zone and is_strict and self._elapsed is None and not self.has_offsets:
+            days = self.clock[rows] // DAY
+            is_twice = np.less(*both_passes(self.clock[rows], self.zone))
+            for index in np.flatnonzero(is_twice & ~np.roll(is_twice, 1)):
+                if len({*np.sign(np.diff(rows[(days == days[index]) & ~is_twice]))}) > 1:
+                    problem = "is a time which occurs twice that day, and the rows are unsorted"
+                    self._add_fault(rows[index], instants[index], problem, TIME_ADVICE)
 
     def _detect_edge(
         self, instants: Floats, first: float, zone: tzinfo, step: float, *, is_strict: bool
@@ -582,7 +570,7 @@ class RowTimes:
             for clock in (zone, self.zone or zone)
         )
         is_late = not is_end and is_midnight(first - step, zone) and last - first > 2 * DAY
-        is_end |= is_late and any(map(_END_OF_DAY.search, self._columns[self.position][:3000]))
+        is_end |= is_late and any(map(_END_OF_DAY.search, self._cells[:3000]))
         if (horizon := self._context.horizon) and not self._context.is_period_open:
             start = first_instant(horizon)
             as_starts = instants[0] <= start and last + step >= start + horizon.minutes
@@ -603,11 +591,6 @@ def _ends_its_day(walls: Floats) -> NDArray[np.bool_]:
     """Mark the last rows of days that write 00:00 for 24:00."""
     steps = np.diff(walls, prepend=walls[0])
     return np.asarray((walls % DAY == 0) & (steps <= 60 - DAY) & (steps > -DAY))
-
-
-def _holds_energy(cells: Sequence[str]) -> bool:
-    """Return whether a column with a name such as ``Tag`` has fractions, and so is a meter's."""
-    return any(re.fullmatch(r"-?\d{1,3}[.,]\d*[1-9]\d*", cell) for cell in cells[:200])
 
 
 def ragged_row(grid: Grid, row: int, instant: float) -> Fault:

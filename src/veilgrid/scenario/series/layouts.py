@@ -18,7 +18,7 @@ class Layout:
     signature
         A pattern that is found in the first rows, whose cells are joined by semicolons.
     shape
-        The name of a function in :data:`~veilgrid.scenario.series.shapes.SHAPES`.
+        One of the arrangements of cells that :mod:`~veilgrid.scenario.series.shapes` knows.
     times
         ``start`` or ``end``: the edge of its interval that a time marks.
     unit, zone

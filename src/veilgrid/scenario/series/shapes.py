@@ -6,10 +6,10 @@ import zipfile
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from itertools import pairwise
+from itertools import dropwhile, pairwise, starmap
 from math import isnan
 from operator import itemgetter
-from typing import Final, NoReturn
+from typing import Final
 
 import numpy as np
 from numpy.typing import NDArray
@@ -49,7 +49,7 @@ _DAY_COLUMNS_MIN: Final = 23
 
 @dataclass(frozen=True, kw_only=True)
 class Grid:
-    """A plain table of a file.
+    """A plain table of a file. Until its header is located, ``rows`` has all rows of its sheet.
 
     Attributes
     ----------
@@ -68,8 +68,8 @@ class Grid:
     file: str
     layout: Layout
     separator: str
-    header: list[str]
-    header_line: int
+    header: list[str] = field(default_factory=list)
+    header_line: int = 1
     rows: list[NumberedRow] = field(repr=False)
     titles: list[NumberedRow] = field(default_factory=list)
     units: Sequence[str] = ()
@@ -82,6 +82,11 @@ class Grid:
         """The indices of the rows that have more or fewer cells than the header."""
         width = len(self.header)
         return [index for index, (_, cells) in enumerate(self.rows) if len(cells) != width]
+
+    def misfits(self, needed: int) -> list[int]:
+        """Return the rows that lack one of the first ``needed`` cells, or fill one too many."""
+        pairs = ((index, self.rows[index][1]) for index in self.ragged)
+        return [i for i, cells in pairs if len(cells) < needed or any(cells[len(self.header) :])]
 
     @cached_property
     def columns(self) -> list[list[str]]:
@@ -104,14 +109,12 @@ class Grid:
 
     def find_column(self, name: str) -> int | None:
         """Return the position of the only column whose header is ``name`` or begins with it."""
-        key = fold_name(name)
-        tests = (
-            lambda header: header == name,
-            lambda header: fold_name(header) == key,
-            lambda header: bool(key) and fold_name(header).startswith(key),
-        )
-        for test in tests:
-            matching = [position for position, header in enumerate(self.header) if test(header)]
+        key, *keys = map(fold_name, [name, *self.header])
+        for matching in (
+            [position for position, header in enumerate(self.header) if header == name],
+            [position for position, own in enumerate(keys) if own == key],
+            [position for position, own in enumerate(keys) if key and own.startswith(key)],
+        ):
             if len(matching) == 1:
                 return matching[0]
         numbered = re.fullmatch(r"column ([1-9]\d{0,5})", name)
@@ -145,33 +148,30 @@ def read_grids(
         If the file is in a format that is not supported, or holds no such table.
     """
     sheets = _read_sheets(file, matcher, diagnostics)
-    sheet, *others = _choose_sheets(file.name, sheets, matcher, diagnostics)
-    if others and matcher is not _MATCHER:
-        reject_sheets(file.name, [own.name for own in (sheet, *others)])
-    if others:
-        return [
-            replace(grid, sheet=own.name)
-            for own in (sheet, *others)
-            for grid in read_grids(replace(file, sheet=own), diagnostics)
-        ]
-    layout = _layout_of(sheet)
-    if layout.shape != "table" or (index := _named_header(sheet, matcher)) is None:
-        return SHAPES[layout.shape](file.name, sheet, layout, diagnostics)
-    (line, header), *rows = sheet.rows[index:]
-    has_units = bool(rows) and (
-        bool(matcher.units_below(header, rows[0][1])) or _is_units_row(rows[0][1], header)
+    sheets = _choose_sheets(file.name, sheets, matcher, diagnostics)
+    grids = []
+    for sheet in sheets:
+        layout, name = _layout_of(sheet), sheet.name if len(sheets) > 1 else ""
+        separator, rows = sheet.separator, sheet.rows
+        cells = Grid(file=file.name, layout=layout, separator=separator, rows=rows, sheet=name)
+        if layout.shape != "table" or (index := _named_header(sheet, matcher)) is None:
+            grids += _SHAPES[layout.shape](cells, diagnostics)
+            continue
+        header, below = rows[index][1], rows[index + 1][1] if len(rows) > index + 1 else []
+        has_units = bool(matcher.units_below(header, below)) or _is_units_row(below, header)
+        grids.append(_with_header(cells, index, index + 1 + has_units, has_units=has_units))
+    return grids
+
+
+def _with_header(cells: Grid, index: int, first: int, *, has_units: bool) -> Grid:
+    """Split the rows of a sheet, given the indices of its header and its first row of data."""
+    rows = cells.rows
+    line, header = rows[index]
+    titles = [row for i, row in enumerate(rows[: first - has_units]) if i != index]
+    units = rows[first - 1][1] if has_units else ()
+    return replace(
+        cells, header=header, header_line=line, rows=rows[first:], titles=titles, units=units
     )
-    grid = Grid(
-        file=file.name,
-        layout=layout,
-        separator=sheet.separator,
-        header=header,
-        header_line=line,
-        rows=rows[has_units:],
-        titles=sheet.rows[:index],
-        units=rows[0][1] if has_units else (),
-    )
-    return [grid]
 
 
 def _named_header(sheet: Sheet, matcher: HeaderMatcher) -> int | None:
@@ -220,13 +220,6 @@ def _reject_unsupported(file: str, data: bytes) -> None:
 def _layout_of(sheet: Sheet) -> Layout:
     rows = sheet.rows[:HEADER_SEARCH_ROWS]
     return find_layout("\n".join(";".join(cells[:20]).rstrip(";") for _, cells in rows))
-
-
-def reject_sheets(file: str, names: Sequence[str]) -> NoReturn:
-    """Raise the error that the sheets of a workbook cannot be read together."""
-    problem = f"has readings in each of the sheets {format_names(names)}"
-    advice = "save each sheet that is needed as a file of its own"
-    raise InputError([Finding(file, problem, advice)])
 
 
 def _choose_sheets(
@@ -302,20 +295,21 @@ def _is_units_row(cells: Sequence[str], above: Sequence[str]) -> bool:
     return (has_header or any(map(meter_unit, units))) and 2 * len(units) > len(texts)
 
 
-def _table(file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics) -> list[Grid]:
+def _table(sheet: Grid, diagnostics: Diagnostics) -> list[Grid]:
     """Locate the header of a table; unfold it if it has a column for each time of day."""
     rows = _unfold_day_columns(sheet.rows)
     first = _first_data_row(rows)
     if first is None:
         first = _MATCHER.find_header_row(rows)[0] + 1
         first += first < len(rows) and _is_units_row(rows[first][1], rows[first - 1][1])
-    has_header = True
     if first == 0:
         if header := _implied_header([cells for _, cells in rows[:30]]):
-            diagnostics.add_warning(file, f"has no header, and is read as {', '.join(header)}")
+            diagnostics.add_warning(
+                sheet.file, f"has no header, and is read as {', '.join(header)}"
+            )
         else:
             header = [f"column {number + 1}" for number in range(len(rows[0][1]))]
-            has_header = False
+            sheet = replace(sheet, has_header=False)
         rows, first = [(rows[0][0], header), *rows], 1
     has_units = (
         first > 1
@@ -325,22 +319,13 @@ def _table(file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics) ->
     above = range(first - has_units)
     wide = [index for index in above if any(rows[index][1][1:])]
     index = max([i for i in wide if not rows[i][1][0].startswith("#")] or wide or above)
-    if index and _has_number(rows[index][1]) and _names_time(rows[index - 1]):
-        index, first = (index, first) if _names_time(rows[index]) else (index - 1, index)
-    grid = Grid(
-        file=file,
-        layout=layout,
-        separator=sheet.separator,
-        header=rows[index][1],
-        header_line=rows[index][0],
-        rows=rows[first:],
-        titles=[rows[i] for i in above if i != index and i < first],
-        units=rows[first - 1][1] if has_units else (),
-        has_header=has_header,
-    )
+    is_data = _has_number(rows[index][1]) and not _names_time(rows[index])
+    if index and is_data and _names_time(rows[index - 1]):
+        index, first, has_units = index - 1, index, False  # The first time is invalid.
+    grid = _with_header(replace(sheet, rows=rows), index, first, has_units=has_units)
     if lost := [n for n, cells in grid.titles if any(map(is_time, cells)) and _has_number(cells)]:
         problem = f"is not read because it is above the header{format_more_rows(len(lost) - 1)}"
-        diagnostics.add_warning(f"{file} row {lost[0]}", problem)
+        diagnostics.add_warning(f"{grid.file} row {lost[0]}", problem)
     return [_unfold_days(_stack_blocks(_join_time_parts(grid)), diagnostics)]
 
 
@@ -423,15 +408,10 @@ def _stack_blocks(grid: Grid) -> Grid:
     for index, (line, cells) in enumerate(grid.rows):
         if index in starts:
             series = starts[index]
+        elif len(cells) == width and is_time(cells[0]):
+            rows.append((line, [*cells[:value], series, *cells[value:]]))
         else:
-            rows.append(
-                (
-                    line,
-                    [*cells[:value], series, *cells[value:]]
-                    if len(cells) == width and is_time(cells[0])
-                    else cells,
-                )
-            )
+            rows.append((line, cells))
     units = {unit_within(header) for header in (grid.header[value], *starts.values())}
     title = f"value [{min(units)}]" if len(units) == 1 and all(units) else "value"
     header = [*grid.header[:value], "block", title, *grid.header[value + 1 :]]
@@ -473,11 +453,10 @@ def _unfold_days(grid: Grid, diagnostics: Diagnostics) -> Grid:
             diagnostics.add_error(grid.location(position), problem, "write all times as 02:30")
         else:
             diagnostics.add_warning(grid.location(position), "is not read because it is no time")
-    for line, cells in grid.rows:
-        if any(cells[len(grid.header) :]):
-            problem = f"has {len(cells)} cells, the header has {len(grid.header)}"
-            advice = "download the day on which the clocks change with one row for each interval"
-            diagnostics.add_error(f"{grid.file} row {line}", problem, advice)
+    for line, cells in (grid.rows[index] for index in grid.misfits(0)):
+        problem = f"has {len(cells)} cells, the header has {len(grid.header)}"
+        advice = "download the day on which the clocks change with one row for each interval"
+        diagnostics.add_error(f"{grid.file} row {line}", problem, advice)
     rows = [
         (line, [*cells[: len(keys)], time, cells[position]])
         for line, cells in grid.rows
@@ -488,92 +467,73 @@ def _unfold_days(grid: Grid, diagnostics: Diagnostics) -> Grid:
     return replace(grid, header=header, rows=rows, units=())
 
 
-def _blocks(file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics) -> list[Grid]:
+def _blocks(sheet: Grid, diagnostics: Diagnostics) -> list[Grid]:
     """Separate tables that stand side by side. Daily sums give way to shorter intervals."""
-    (grid,) = _table(file, sheet, layout, diagnostics)
+    (grid,) = _table(sheet, diagnostics)
     edges = [i for i, cell in enumerate(grid.header) if cell == grid.header[0]]
-
-    def cut(rows: list[NumberedRow], begin: int, end: int) -> list[NumberedRow]:
-        return [(line, cells[begin:end]) for line, cells in rows if any(cells[begin:end])]
-
-    blocks = [
-        replace(
-            grid,
-            header=grid.header[begin:end],
-            rows=cut(grid.rows, begin, end),
-            titles=cut(grid.titles, begin, end),
+    blocks = []
+    for own in starmap(slice, pairwise([*edges, len(grid.header)])):
+        rows, titles = (
+            [(n, c[own]) for n, c in r if any(c[own])] for r in (grid.rows, grid.titles)
         )
-        for begin, end in pairwise([*edges, len(grid.header)])
-    ]
+        blocks.append(replace(grid, header=grid.header[own], rows=rows, titles=titles))
     fine = [block for block in blocks if any("00:00" not in c[0] for _, c in block.rows[:9])]
     if fine and len(fine) < len(blocks):
-        diagnostics.add_warning(file, "also has daily sums, which are not read")
+        diagnostics.add_warning(grid.file, "also has daily sums, which are not read")
     return fine or blocks
 
 
-def _time_columns(file: str, sheet: Sheet, layout: Layout, _: Diagnostics) -> list[Grid]:
+def _time_columns(sheet: Grid, _: Diagnostics) -> list[Grid]:
     """Transpose a table with a row for each series and a column for each time."""
-    (line, header), *series = sheet.rows
-    first = next((i for i, cell in enumerate(header) if is_time(cell)), len(header))
-    padded = [[*cells, *[""] * len(header)] for _, cells in series]
-    titles = [f"{cells[1]} {cells[0]} [{cells[2]}]" for cells in padded]
-    rows = [(line, [header[i], *(cells[i] for cells in padded)]) for i in range(first, len(header))]
-    header = ["time", *titles]
-    return [
-        Grid(file=file, layout=layout, separator=",", header=header, header_line=line, rows=rows)
-    ]
+    table = _with_header(sheet, 0, 1, has_units=False)
+    titles = map("{1} {0} [{2}]".format, *table.columns[:3])
+    columns = dropwhile(
+        lambda own: not is_time(own[0]), zip(table.header, table.columns, strict=True)
+    )
+    rows = [(table.header_line, [time, *cells]) for time, cells in columns]
+    return [replace(table, header=["time", *titles], rows=rows)]
 
 
-def _stacked_header(
-    file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics
-) -> list[Grid]:
+def _stacked_header(sheet: Grid, diagnostics: Diagnostics) -> list[Grid]:
     """Read the header rows of an EDA workbook, which name each column's meter and quantity."""
     first = next((i for i, (_, c) in enumerate(sheet.rows) if is_time(c[0])), len(sheet.rows))
     stack = {re.sub(r"\W", "", c[0]).casefold(): (line, c) for line, c in sheet.rows[:first]}
-    line, points = stack["meteringpointid"]
+    file, (line, points) = sheet.file, stack["meteringpointid"]
     owners, directions, codes = (
         [*stack.get(key, (0, []))[1], *[""] * len(points)]
         for key in ("name", "energydirection", "metercode")
     )
-    header, labels = ["time", *[""] * (len(points) - 1)], {}
+    used, header, labels = [0], ["time"], {}
     for position, point in enumerate(points[1:], 1):
-        label = parse_label(f"{directions[position]} {codes[position]}".strip(), layout)
+        label = parse_label(f"{directions[position]} {codes[position]}".strip(), sheet.layout)
         if point not in ("", "MM", "TOTAL") and label.role != "ignore":
-            header[position] = point
-            labels[position] = replace(label, name=point, part="", owner=owners[position])
-        elif point == "MM" and position - 1 in labels:
-            header[position] = "quality"
+            labels[len(header)] = replace(label, name=point, part="", owner=owners[position])
+        elif point != "MM" or used[-1] != position - 1 or len(header) - 1 not in labels:
+            continue
+        used.append(position)
+        header.append("quality" if point == "MM" else point)
     if unread := sorted({*points[1:]} - {*header, "", "MM", "TOTAL"}):
         problem = f"has no metered consumption or generation of {format_names(unread)}"
         diagnostics.add_warning(file, problem)
     if any("Teilnahmefaktor" in code for code in codes):
         problem = "is read as metered, before participation factors"
         diagnostics.add_warning(file, problem, "give factors below 100 % in the table of members")
-    used = [position for position, title in enumerate(header) if title]
-    return [
-        Grid(
-            file=file,
-            layout=layout,
-            separator=sheet.separator,
-            header=[header[position] for position in used],
-            header_line=line,
-            rows=[(n, [c[i] for i in used if i < len(c)]) for n, c in sheet.rows[first:]],
-            labels={used.index(position): label for position, label in labels.items()},
-        )
-    ]
+    rows = [(n, [c[i] for i in used if i < len(c)]) for n, c in sheet.rows[first:]]
+    return [replace(sheet, header=header, header_line=line, rows=rows, labels=labels)]
 
 
-def _nem12(file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics) -> list[Grid]:
+def _nem12(sheet: Grid, diagnostics: Diagnostics) -> list[Grid]:
     """Unfold NEM12: record 200 names a channel, 300 holds a day, and 400 its quality."""
     rows: list[NumberedRow] = []
     channel: list[str] = []
     day: list[NumberedRow] = []
     minutes = 0
     for line, cells in sheet.rows:
+        where = f"{sheet.file} row {line}"
         numbers = [int(cell) if cell.isdecimal() else 0 for cell in [*cells[:9], *[""] * 9]]
         if cells[0] == "200" and numbers[8] in (1, 5, 10, 15, 30, 60):
             if not (role := {"E": "import", "B": "export"}.get(cells[4][:1], "")):
-                diagnostics.add_warning(f"{file} row {line}", f"channel {cells[4]} is not read")
+                diagnostics.add_warning(where, f"channel {cells[4]} is not read")
             channel, minutes = [cells[1], role and f"{role} {cells[4]}", cells[7]], numbers[8]
         elif cells[0] == "300" and minutes and len(cells) > 2 + 1440 // minutes:
             flag = cells[2 + 1440 // minutes]
@@ -586,14 +546,14 @@ def _nem12(file: str, sheet: Sheet, layout: Layout, diagnostics: Diagnostics) ->
             for _, row in day[max(numbers[1] - 1, 0) : numbers[2]]:
                 row[-1] = cells[3]
         elif cells[0] not in ("100", "500", "900"):
-            diagnostics.add_error(f"{file} row {line}", "is not a complete record of NEM12")
+            diagnostics.add_error(where, "is not a complete record of NEM12")
     for _, row in rows:
         row[-2:] = ["", ""] if row[-1] == "N" else [row[-2], "" if row[-1] == "A" else "estimated"]
     header = ["date", "time", "NMI", "register", "unit", "value", "quality"]
-    return [Grid(file=file, layout=layout, separator=",", header=header, header_line=1, rows=rows)]
+    return [replace(sheet, header=header, rows=rows)]
 
 
-SHAPES: Final[dict[str, Callable[[str, Sheet, Layout, Diagnostics], list[Grid]]]] = {
+_SHAPES: Final[dict[str, Callable[[Grid, Diagnostics], list[Grid]]]] = {
     "table": _table,
     "blocks": _blocks,
     "time columns": _time_columns,

@@ -1,15 +1,15 @@
 """Detection of a table's time columns and of the time zone that a file states."""
 
 import re
-from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from datetime import date, datetime, timedelta, timezone, tzinfo
+from functools import lru_cache
 from typing import Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from veilgrid.grid.horizon import Horizon
-from veilgrid.scenario.timestamps import parse_time
-from veilgrid.tables.cells import NumberedRow
+from veilgrid.scenario.timestamps import ZONE_HOURS, is_time_of_day, parse_time
 from veilgrid.tables.encoding import fold_name
 
 TIME_COLUMNS: Final[tuple[str, ...]] = ("interval", "date", "time", "end")
@@ -41,7 +41,7 @@ _END: Final = re.compile(r"\b(end|ends|ending|endtime|ende|eind\w*|to|until|till
 _METADATA_TIME: Final = re.compile(r"creat|updat|issu|publish|modif|fetch|retriev|intraday")
 _DURATION: Final = re.compile(r"PT(\d+[HMS])+")
 _DATE_ONLY: Final = re.compile(r"[^:]*|.*[T ]00:00(:00(\.0+)?)?Z?|.* 12:00 ?AM")
-_WITH_OFFSET: Final = r"\d{4}-.*:\d\d(Z|[+-]\d\d:\d\d)"
+_WITH_OFFSET: Final = re.compile(r"\d{4}-.*:\d\d(Z|[+-]\d\d:\d\d)")
 _REGIONS: Final = {
     "Europe/Berlin": "CET CEST MEZ MESZ",
     "Europe/Helsinki": "EET EEST",
@@ -52,18 +52,14 @@ _REGIONS: Final = {
     "America/Denver": "MDT",
     "America/Los_Angeles": "PDT PPT",
     "Australia/Sydney": "AEDT",
+    "Pacific/Auckland": "NZDT",
 }
 """Abbreviations that files use for the local time of a region, including its summer time."""
 _REGION_OF: Final = {name: zone for zone, names in _REGIONS.items() for name in names.split()}
-_FIXED_HOURS: Final = {
-    **{"UTC": 0, "GMT": 0, "ZULU": 0, "EST": -5, "MST": -7, "PST": -8},
-    **{"AEST": 10, "AWST": 8, "JST": 9},
-}
 _OFFSET: Final = re.compile(
     r"(?:UTC|GMT|\(|^)\s*([+-])\s*(\d\d?)(?::?(\d\d))?(?!\d)", re.IGNORECASE
 )
-_UNKNOWN_ZONE: Final = re.compile(r"[(\[]\s*([A-Z]{1,3}[SD]T)\s*[)\]]")
-_ZONE_LABEL: Final = re.compile(r"time.?zone|zeitzone|tijdzone|\btz\b|\btimes?\b|zeit", re.I)
+_FRACTION: Final = re.compile(r"-?\d{1,3}[.,]\d*[1-9]\d*")
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,18 +70,18 @@ class TimeColumns:
     ----------
     positions
         Position of the column for each role of :data:`TIME_COLUMNS` that the table has.
-    redundant
-        Positions of further columns with times or durations.
+    held
+        Positions of all columns with times or durations.
     rivals
         Those of them that also state when a row applies, unless the settings have chosen.
     has_start_times
         True if the header identifies the times as start times.
     """
 
-    positions: Mapping[str, int] = field(default_factory=dict)
-    redundant: frozenset[int] = frozenset()
-    rivals: Sequence[int] = ()
-    has_start_times: bool = False
+    positions: Mapping[str, int]
+    held: frozenset[int]
+    rivals: Sequence[int]
+    has_start_times: bool
 
 
 def split_words(label: str) -> str:
@@ -93,6 +89,7 @@ def split_words(label: str) -> str:
     return re.sub(r"[\W_]+", " ", re.sub(r"(?<=[a-z])(?=[A-Z])", " ", label)).casefold().strip()
 
 
+@lru_cache(maxsize=1 << 16)  # The meters of a table in long form share their times.
 def is_time(text: str) -> bool:
     """Return whether a cell is a date or a time, and could not be an ordinary number."""
     is_number = re.fullmatch(r"[\d.,]+", text) and text.count(".") < 2
@@ -101,39 +98,34 @@ def is_time(text: str) -> bool:
     return parse_time(text, date(2000, 1, 1)) != (None, None)
 
 
-def find_time_columns(
-    header: Sequence[str],
-    sample: Sequence[NumberedRow],
-    reserved: Collection[int],
-    configured: Mapping[str, int],
+def assign_roles(
+    header: Sequence[str], columns: Mapping[int, Sequence[str]], configured: Mapping[str, int]
 ) -> TimeColumns:
-    """Assign roles to columns by their names and their cells.
+    """Find the time columns among some ``columns`` by their names and their cells.
 
-    The columns in ``reserved`` hold data or are ignored, and are not considered. ``configured`` has
-    the roles that the settings give; if there are any, no others are assigned.
+    ``configured`` has the roles that the settings give; if there are any, no others are assigned.
     """
-    candidates: dict[str, list[int]] = {}
-    redundant = set()
-    for position, label in enumerate(header):
-        cells = [row[position] for _, row in sample if position < len(row) and row[position]]
-        if position in reserved:
-            continue
-        if cells and all(_DURATION.fullmatch(cell) for cell in cells):
-            redundant.add(position)
-        elif role := _detect_role(label, cells, is_first=position == 0):
-            candidates.setdefault(role, []).append(position)
-            redundant.add(position)
-    positions = dict(configured) or _choose_columns(candidates, header, sample)
+    samples = {p: [*own[:30], *own[30 :: len(own) // 30 + 1]] for p, own in columns.items()}
+    roles = {
+        position: role
+        for position, cells in samples.items()
+        if (role := _detect_role(header[position], [*filter(None, cells)], is_first=position == 0))
+    }
+    positions = dict(configured) or _choose_columns(roles, header, samples)
     label = header[positions["time"]] if "time" in positions else ""
-    has_start_times = "time" in configured or "end" in candidates or names_start(label)
-    rivals = [] if configured else [*candidates.get("time", ()), *candidates.get("end", ())]
-    others = frozenset(redundant - {*positions.values()})
-    return TimeColumns(positions, others, rivals, has_start_times)
+    has_start_times = "time" in configured or "end" in roles.values() or names_start(label)
+    rivals = [p for p, role in roles.items() if role in ("time", "end") and not configured]
+    return TimeColumns(positions, frozenset({*roles, *positions.values()}), rivals, has_start_times)
 
 
 def names_start(label: str) -> bool:
     """Return whether a header has a word such as ``start``."""
     return bool(_START.search(split_words(label)))
+
+
+def names_end(label: str) -> bool:
+    """Return whether a header has a word such as ``end``, and none such as ``start``."""
+    return bool(_END.search(split_words(label))) and not names_start(label)
 
 
 def role_of_header(label: str) -> str:
@@ -145,6 +137,10 @@ def role_of_header(label: str) -> str:
 def _detect_role(label: str, cells: Sequence[str], *, is_first: bool) -> str:
     words = split_words(label)
     role_by_name = role_of_header(label)
+    if cells and all(map(_DURATION.fullmatch, cells)):
+        return "other"
+    if label not in TIME_COLUMNS and any(map(_FRACTION.fullmatch, cells)):
+        return ""  # It is a meter's, whatever its name is.
     if label in ("interval", "end") or 2 * sum(map(is_time, cells)) <= len(cells):
         return role_by_name if cells or label in TIME_COLUMNS or is_first else ""
     is_numeric = all(cell.isdigit() for cell in cells)
@@ -157,76 +153,44 @@ def _detect_role(label: str, cells: Sequence[str], *, is_first: bool) -> str:
         return "other"
     is_date = all(_DATE_ONLY.fullmatch(cell) and len(cell) != 13 for cell in cells)
     is_date = is_date and not (is_numeric and len(cells[0]) > 8) and role_by_name != "interval"
-    if _END.search(words) and not _START.search(words):
+    if names_end(label):
         return "end date" if is_date else "end"
     return "date" if is_date and (role_by_name != "time" or cells[0][-1:].isdigit()) else "time"
 
 
 def _choose_columns(
-    candidates: Mapping[str, Sequence[int]], header: Sequence[str], sample: Sequence[NumberedRow]
+    roles: Mapping[int, str], header: Sequence[str], samples: Mapping[int, Sequence[str]]
 ) -> dict[str, int]:
     """Choose one column for each role. Among several, times in UTC are the least ambiguous."""
-
-    def is_coarse(position: int) -> bool:
-        """Return whether one time stands in many rows, as that of a revision does."""
-        first = [row[position] for _, row in sample[:20] if position < len(row)]
-        return 4 * len({*first}) <= len(first)
-
-    def all_match(position: int, pattern: str) -> bool:
-        texts = [row[position] for _, row in sample[:20] if position < len(row)]
-        return all(re.fullmatch(pattern, text) for text in texts)
-
+    firsts = {position: samples[position][:20] or [""] for position in roles}
+    # One time stands in many rows of these columns, as that of a revision does.
+    coarse = {p for p, own in firsts.items() if roles[p] != "date" and 4 * len({*own}) <= len(own)}
+    clocks = {position for position in roles if is_time_of_day(firsts[position][0])}
+    times = [position for position, role in roles.items() if role == "time"]
     # Start times with an offset say more than a time of day beside them, whose zone is unknown.
-    times = candidates.get("time", ())
-    if any(
-        names_start(header[i]) and all_match(i, _WITH_OFFSET) and not is_coarse(i) for i in times
-    ):
-        dated = [i for i in times if not all_match(i, r"\d\d?(:\d\d){1,2}")]
-        candidates = {**candidates, "time": dated or times}
-    position_by_role = {
-        role: min(
-            positions,
-            key=lambda position: (
-                header[position] != role,
-                role != "date" and is_coarse(position),
-                "utc" not in header[position].lower(),
-                position,
-            ),
-        )
-        for role, positions in candidates.items()
-    }
-
-    def cells(role: str) -> list[str]:
-        return [
-            row[position_by_role[role]] for _, row in sample if position_by_role[role] < len(row)
-        ]
-
-    def has_dates(role: str) -> bool:
-        first, second = (parse_time(cells(role)[0], date(year, 1, 1)) for year in (2000, 2001))
-        return first == second
-
-    if (
-        "date" in position_by_role
-        and len(candidates["date"]) > 1
-        and "time" not in position_by_role
-    ):
-        position_by_role["date"] = candidates["date"][0]
-    time_role = next(
-        (role for role in ("time", "end") if role in position_by_role and cells(role)), None
+    has_offsets = any(
+        names_start(header[p]) and p not in coarse and all(map(_WITH_OFFSET.fullmatch, firsts[p]))
+        for p in times
     )
-    if time_role and has_dates(time_role):
-        position_by_role.pop("date", None)
-    elif time_role == "end" and "end date" in position_by_role:
-        position_by_role["date"] = position_by_role["end date"]
-    elif time_role == "time":
-        position_by_role.pop("end", None)
-    if (
-        time_role
-        and "interval" in position_by_role
-        and header[position_by_role["interval"]] != "interval"
-    ):
-        del position_by_role["interval"]
-    return {role: position for role, position in position_by_role.items() if role in TIME_COLUMNS}
+
+    def rank(position: int) -> tuple[bool, ...]:
+        if roles[position] == "date" and not times:
+            return ()
+        label, is_vague = header[position], has_offsets and position in clocks
+        return is_vague, label != roles[position], position in coarse, "utc" not in label.lower()
+
+    chosen = {roles[position]: position for position in sorted(roles, key=rank)[::-1]}
+    main = chosen.get("time", chosen.get("end"))
+    if main is not None:
+        if main not in clocks:
+            chosen.pop("date", None)
+        elif times:
+            chosen.pop("end", None)
+        elif "end date" in chosen:
+            chosen["date"] = chosen["end date"]
+        if "interval" in chosen and header[chosen["interval"]] != "interval":
+            del chosen["interval"]
+    return {role: position for role, position in chosen.items() if role in TIME_COLUMNS}
 
 
 def parse_zone(text: str) -> tzinfo | None:
@@ -240,32 +204,11 @@ def parse_zone(text: str) -> tzinfo | None:
     if offset and int(offset[2]) <= 14:
         shift = timedelta(hours=int(offset[2]), minutes=int(offset[3] or 0))
         return timezone(-shift if offset[1] == "-" else shift)
-    words = [
-        token for token in split_words(text).upper().split() if len(token) > 2 or token in text
-    ]
-    for token in words:
-        if token in _REGION_OF:
-            return ZoneInfo(_REGION_OF[token])
-    hours = [_FIXED_HOURS[token] for token in words if token in _FIXED_HOURS]
+    words = [word for word in split_words(text).upper().split() if len(word) > 2 or word in text]
+    if regions := [_REGION_OF[word] for word in words if word in _REGION_OF]:
+        return ZoneInfo(regions[0])
+    hours = [ZONE_HOURS[word] for word in words if word in ZONE_HOURS and word != "Z"]
     return timezone(timedelta(hours=hours[0])) if hours else None
-
-
-def unknown_zone(label: str) -> str:
-    """Return an abbreviation in a header that looks like a time zone but has no single meaning."""
-    match = _UNKNOWN_ZONE.search(label)
-    return match[1] if match and parse_zone(label) is None else ""
-
-
-def zone_of_file(
-    titles: Sequence[NumberedRow], header: Sequence[str], sample: Sequence[NumberedRow]
-) -> tzinfo | None:
-    """Return the time zone that a title row or a column of time zones names."""
-    texts = [" ".join(cells) for _, cells in titles]
-    texts = [text for text in texts if _ZONE_LABEL.search(text)]
-    for position, label in enumerate(header):
-        if fold_name(label) in ("timezone", "tz", "zeitzone"):
-            texts += [cells[position] for _, cells in sample[:1] if position < len(cells)]
-    return next(filter(None, map(parse_zone, texts)), None)
 
 
 def in_time_zone(horizon: Horizon, zone: tzinfo | None) -> Horizon:

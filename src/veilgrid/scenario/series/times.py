@@ -4,10 +4,11 @@ A *wall time* is what a local clock shows, in minutes since the clock showed 197
 """
 
 import re
-from array import array
-from collections.abc import Mapping, Sequence
+import struct
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import UTC, date, datetime, timedelta, tzinfo
+from datetime import UTC, datetime, timedelta, tzinfo
+from functools import lru_cache, partial
 from typing import Final
 
 import numpy as np
@@ -60,29 +61,21 @@ def errors_within(faults: Sequence[Fault], horizon: Horizon) -> list[Unclear]:
     ]
 
 
-class TimeParser(dict[str, int]):
-    """A parser that remembers its results, because the files of a community share their times."""
+@lru_cache(maxsize=1 << 17)  # The files of a community share their times.
+def _parse_cell(text: str) -> bytes:
+    pair = [t if t and t.year in _YEARS else None for t in parse_time(text, _EPOCH.date())]
+    known = pair[0] or pair[1]
+    offset = known.utcoffset() if known else None
+    walls = (wall_time(moment) if moment else np.nan for moment in pair)
+    return struct.pack("3d", *walls, np.nan if offset is None else offset / _MINUTE)
 
-    def __init__(self) -> None:
-        self._results = array("d")
 
-    def __missing__(self, text: str) -> int:
-        pair = [t if t and t.year in _YEARS else None for t in parse_time(text, date(1970, 1, 1))]
-        known = pair[0] or pair[1]
-        offset = known.utcoffset() if known else None
-        self._results.extend(wall_time(moment) if moment else np.nan for moment in pair)
-        self._results.append(np.nan if offset is None else offset / _MINUTE)
-        index = self[text] = len(self)
-        return index
+def parse_cells(cells: Sequence[str]) -> Floats:
+    """Return three rows: the wall times with the day first and with the month first, and offsets.
 
-    def parse(self, cells: Sequence[str]) -> tuple[Floats, Floats, Floats]:
-        """Return the wall times with the day first and with the month first, and the offsets.
-
-        A time without a date falls on the first day of 1970. What a cell lacks is NaN.
-        """
-        indices = np.fromiter(map(self.__getitem__, cells), np.int64, len(cells))
-        day_first, month_first, offsets = np.array(self._results).reshape(-1, 3)[indices].T
-        return day_first, month_first, offsets
+    A time without a date falls on the first day of 1970. What a cell lacks is NaN.
+    """
+    return np.frombuffer(b"".join(map(_parse_cell, cells))).reshape(-1, 3).T.copy()
 
 
 def wall_time(moment: datetime) -> float:
@@ -105,18 +98,18 @@ def is_midnight(instant: float, zone: tzinfo) -> bool:
     return wall_time(moment_of(instant, zone)) % DAY == 0
 
 
+def _offsets(times: Floats, offset_at: Callable[[float], float]) -> Floats:
+    """Return the offset at each time. Only on the days of a change is each one looked up."""
+    days, inverse = np.unique(times // DAY * DAY, return_inverse=True)
+    early, late = (np.array(list(map(offset_at, own.tolist()))) for own in (days, days + DAY))
+    offsets, is_changing = early[inverse], (early != late)[inverse]
+    offsets[is_changing] = list(map(offset_at, times[is_changing].tolist()))
+    return np.asarray(offsets)
+
+
 def wall_times(instants: Floats, zone: tzinfo) -> Floats:
     """Return the wall times of instants."""
-
-    def offset(instant: float) -> float:
-        return wall_time(moment_of(instant, zone)) - instant
-
-    days, inverse = np.unique(instants // DAY * DAY, return_inverse=True)
-    early, late = (np.array([offset(day + shift) for day in days]) for shift in (0, DAY))
-    offsets = early[inverse]
-    for index in np.flatnonzero((early != late)[inverse]):
-        offsets[index] = offset(instants[index])
-    return np.asarray(instants + offsets)
+    return instants + _offsets(instants, lambda own: wall_time(moment_of(own, zone)) - own)
 
 
 def both_passes(walls: Floats, zone: tzinfo) -> tuple[Floats, Floats]:
@@ -125,18 +118,11 @@ def both_passes(walls: Floats, zone: tzinfo) -> tuple[Floats, Floats]:
     The second is later for a time that occurs twice, and earlier for one that is skipped.
     """
 
-    def offset(wall: float, fold: int = 0) -> float:
+    def offset(wall: float, fold: int) -> float:
         moment = (_EPOCH + wall * _MINUTE).replace(tzinfo=zone, fold=fold)
         return (moment.utcoffset() or timedelta()) / _MINUTE
 
-    days, inverse = np.unique(walls // DAY * DAY, return_inverse=True)
-    early, late = (np.array([offset(day + shift) for day in days.tolist()]) for shift in (0, DAY))
-    first = walls - early[inverse]
-    second = first.copy()
-    for index in np.flatnonzero((early != late)[inverse]):
-        wall = float(walls[index])
-        first[index] = wall - offset(wall)
-        second[index] = wall - offset(wall, 1)
+    first, second = (walls - _offsets(walls, partial(offset, fold=fold)) for fold in (0, 1))
     return first, second
 
 
@@ -177,7 +163,7 @@ def parse_times(texts: Sequence[str], horizon: Horizon) -> tuple[Floats, dict[in
     An invalid time is NaN, and the second result has its problem by its index.
     """
     period = wall_period(horizon)
-    day_first, month_first, offsets = TimeParser().parse(texts)
+    day_first, month_first, offsets = parse_cells(texts)
     walls = choose_date_order(day_first, month_first, period)
     minutes = np.full(len(texts), np.nan)
     if walls is None:
@@ -236,7 +222,7 @@ def minutes_of_periods(numbers: Floats) -> Floats:
     return np.asarray((numbers - np.nanmin(numbers, initial=1.0)) * length)
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(frozen=True, repr=False)
 class Axis:
     """Rows in the order of time.
 
@@ -256,12 +242,12 @@ class Axis:
         The length of each row if the table has its start and its end; otherwise NaN.
     """
 
-    rows: Integers = field(repr=False)
-    instants: Floats = field(repr=False)
+    rows: Integers
+    instants: Floats
     step: float
     edge: str
     zone: tzinfo
-    stated_lengths: Floats = field(repr=False)
+    stated_lengths: Floats
 
     @property
     def is_even(self) -> bool:

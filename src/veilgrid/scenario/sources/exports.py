@@ -1,25 +1,24 @@
 """Leave a load table to the meter reader if it is a meter's export, or has members' feed-in."""
 
-from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, fields, replace
-from typing import Any, Final
+from dataclasses import fields, replace
+from typing import Final
 
 import numpy as np
 
-from veilgrid.errors import InputError
 from veilgrid.grid.network import Floats
+from veilgrid.scenario.meters import reader
 from veilgrid.scenario.meters.context import Context
 from veilgrid.scenario.meters.doubts import find_in_and_out
-from veilgrid.scenario.meters.model import Meter, MeterData, MeterOptions, UnclearFlow
-from veilgrid.scenario.meters.reader import is_export, read_tables
-from veilgrid.scenario.meters.settings import FileSettings, settings_of
-from veilgrid.scenario.series.labels import Label, is_marked, meter_unit, parse_label
-from veilgrid.scenario.series.resampling import first_instant
+from veilgrid.scenario.meters.model import Meter, MeterData, MeterOptions
+from veilgrid.scenario.meters.settings import settings_of
+from veilgrid.scenario.series.labels import is_marked, meter_unit, parse_label
 from veilgrid.scenario.series.settings import TableSettings
-from veilgrid.scenario.sources.parts import Column, Extent, Part, Request, register_advice
-from veilgrid.scenario.sources.table import SourceTable
+from veilgrid.scenario.sources.alignment import Alignment, Series
+from veilgrid.scenario.sources.spans import Extent, Spans, even_spans
+from veilgrid.scenario.sources.table import Request, SourceTable, Term
 from veilgrid.tables.diagnostics import Diagnostics
 from veilgrid.tables.encoding import fold_name
+from veilgrid.tables.numbers import Numbers
 
 _SAMPLE_ROWS: Final = 2000
 _MINUTES_MAX: Final = 720
@@ -39,75 +38,84 @@ def warn_of_netting(
         diagnostics.add_warning(where, problem, advice)
 
 
-@dataclass(frozen=True, kw_only=True)
 class ExportReader:
     """The meter reader, applied to the table of a source.
 
-    Attributes
-    ----------
-    sections
-        Those of the scenario's ``meters.toml``.
-    plant_owners
-        The folded names of the members whose generation is a device of the scenario.
-    only_load
-        True if a meter gives its total consumption, or else its import, and never its feed-in.
+    For a planned day, or if the section selects columns or rows, a meter gives only its load: its
+    total consumption, or else its import.
     """
 
-    table: SourceTable
-    request: Request
-    sections: Sequence[Mapping[str, Any]]
-    plant_owners: Collection[str]
-    only_load: bool
+    def __init__(self, table: SourceTable, request: Request) -> None:
+        self._table, self._request = table, request
+        grid, source = table.grid, table.source
+        selections = (
+            source.columns,
+            source.where,
+            source.value,
+            source.time,
+            source.date,
+            source.end,
+        )
+        self._only_load = any(selections) or not request.is_recording
+        headers = [h for position, h in table.numeric.items() if position not in table.named]
+        self._labels = [parse_label(header, grid.layout) for header in headers]
+        shared = {key.name: getattr(source, key.name) for key in fields(TableSettings)}
+        shared |= {"file": "*", "missing": "", "ignore": [grid.header[p] for p in table.skipped]}
+        self._settings = settings_of([shared, *request.meter_sections], grid.file, grid.header)
+        self._options = MeterOptions(
+            direction="net",
+            names=table.matcher.schema.entity_columns,
+            minutes_max=_MINUTES_MAX,
+            allows_gaps=True,
+            allows_mixed_registers=True,
+            estimates_gaps=not self._only_load,
+            only_load=self._only_load,
+        )
 
     def is_export(self) -> bool:
         """Return whether the headers name the quantities of a meter, and not members."""
-        table = self.table
-        if table.named:
-            return False
+        table, horizon = self._table, self._request.horizon
         head = replace(table.grid, rows=table.grid.rows[:_SAMPLE_ROWS])
-        return is_export(head, self._settings(), self._options(), self.request.horizon)
+        return not table.named and reader.is_export(head, self._settings, self._options, horizon)
 
     def has_directions(self) -> bool:
         """Return whether a header that is nobody's name states a direction.
 
         A planned day has no feed-in among its loads, so ``Huber Export GmbH`` is then a name.
         """
-        labels = [label for label in self._labels() if label.role != "ignore"]
-        if self.only_load:
+        labels = [label for label in self._labels if label.role != "ignore"]
+        if self._only_load:
             return any(label.role == "export" and is_marked(label.text) for label in labels)
         return any(label.role for label in labels) or bool(find_in_and_out(a.name for a in labels))
 
     def may_be_members(self) -> bool:
         """Return whether the headers can be names, although they may also be quantities."""
-        labels = self._labels()
-        if self.table.grid.layout.signature or self.table.keys or self.has_directions():
+        table, labels = self._table, self._labels
+        if table.grid.layout.signature or table.keys or self.has_directions():
             return False
-        default = self.table.source.unit or self.request.default_unit
+        default = table.source.unit or self._request.default_unit
         is_power = all((label.unit or default).casefold().endswith("w") for label in labels)
-        return all(label.name and not label.role for label in labels) and (
-            is_power or self.only_load
-        )
+        return all(own.name and not own.role for own in labels) and (is_power or self._only_load)
 
     def read(self) -> MeterData:
         """Return the meters of the table, or raise an `InputError`."""
-        table, horizon, own = self.table, self.request.horizon, Diagnostics()
+        table, request = self._table, self._request
         context = Context(
-            options=self._options(),
-            diagnostics=own,
-            zone=horizon.zone,
-            horizon=horizon,
-            is_period_open=self.request.is_recording,
+            options=self._options,
+            diagnostics=Diagnostics(),
+            zone=request.horizon.zone,
+            horizon=request.horizon,
+            is_period_open=request.is_recording,
         )
-        unit = meter_unit(self.request.default_unit)
-        data = read_tables([table.grid, *table.further], unit, self._settings(), context)
-        table.diagnostics.warnings += own.warnings
+        unit = meter_unit(request.default_unit)
+        data = reader.read_tables([table.grid, *table.further], unit, self._settings, context)
+        table.diagnostics.warnings += context.diagnostics.warnings
         return data
 
-    def part(self, name: str, meter: Meter, data: MeterData, sign: float = 1.0) -> Part:
-        """Return the load of a meter as the part of a member."""
-        diagnostics, horizon = self.table.diagnostics, data.horizon
-        is_net = False
-        if self.only_load:
+    def series(self, name: str, meter: Meter, data: MeterData, sign: float = 1.0) -> Series:
+        """Return the load of a meter as the series of a member."""
+        diagnostics, is_net = self._table.diagnostics, False
+        if self._only_load:
             kwh = meter.net_kwh if meter.directions == ("net",) else meter.import_kwh
             diagnostics.add_warning(meter.location(), f"is read as {name}")
             if meter.directions == ("export",):
@@ -115,54 +123,18 @@ class ExportReader:
         else:
             line = replace(data, meters={name: replace(meter, name=name)}).describe()[0]
             diagnostics.add_warning(data.source, f"is read as {line}")
-            if fold_name(name) in self.plant_owners and meter.load_kwh is not None:
+            if fold_name(name) in self._request.plant_owners and meter.load_kwh is not None:
                 kwh = meter.load_kwh
             else:
                 warn_of_netting(data.source, meter.import_kwh, meter.export_kwh, diagnostics)
                 is_net = "export" in meter.directions or bool(np.nansum(meter.export_kwh))
                 kwh = meter.net_kwh
-        rows = np.flatnonzero(~np.isnan(kwh))
-        start, step = first_instant(horizon), float(horizon.interval_minutes)
-        values = kwh.round(9) / horizon.hours / 1000
-        return Part(
-            file=data.source,
-            header_line=self.table.grid.header_line,
-            lines=np.zeros(len(kwh), np.int32) if meter.lines is None else meter.lines,
-            rows=rows,
-            begins=start + step * rows,
-            ends=start + step * (rows + 1),
-            columns=[Column(name=name, header=meter.locations[1], values=values, sign=sign)],
-            extent=Extent(start, start + horizon.minutes),
-            is_metered=True,
-            is_net=is_net,
-            gap_advice=register_advice(self.table.source) if "register" in meter.reading else "",
-        )
-
-    def _labels(self) -> list[Label]:
-        table = self.table
-        headers = [h for position, h in table.numeric.items() if position not in table.named]
-        return [parse_label(header, table.grid.layout) for header in headers]
-
-    def _settings(self) -> FileSettings:
-        """Return the keys of the source that the meter reader shares, and then ``meters.toml``."""
-        grid, source = self.table.grid, self.table.source
-        shared = {key.name: getattr(source, key.name) for key in fields(TableSettings)}
-        ignored = [grid.header[position] for position in self.table.skipped]
-        shared |= {"file": "*", "missing": "", "ignore": ignored}
-        return settings_of([shared, *self.sections], grid.file, grid.header)
-
-    def _options(self) -> MeterOptions:
-        return MeterOptions(
-            direction="net",
-            names=self.table.matcher.schema.entity_columns,
-            minutes_max=_MINUTES_MAX,
-            allows_gaps=True,
-            allows_mixed_registers=True,
-            estimates_gaps=not self.only_load,
-            only_load=self.only_load,
-        )
-
-
-def doubts_of(error: InputError) -> list[UnclearFlow]:
-    """Return the errors about columns that would be wrong if they were read as plain loads."""
-    return [finding for finding in error.findings if isinstance(finding, UnclearFlow)]
+        rows, whole = np.flatnonzero(~np.isnan(kwh)), even_spans(np.arange(len(kwh)), data.horizon)
+        spans = Spans(rows, whole.begins[rows], whole.ends[rows])
+        extent = Extent(whole.begins[0], whole.ends[-1])
+        spans = replace(spans, extent=extent, is_register="register" in meter.reading)
+        term = Term(name, meter.locations[1], sign=sign)
+        numbers = Numbers(kwh.round(9) / data.horizon.hours / 1000)
+        lines = np.zeros(len(kwh), np.int32) if meter.lines is None else meter.lines
+        (series,) = Alignment(self._table, self._request, spans, [(term, numbers)]).series(lines)
+        return replace(series, is_metered=True, is_net=is_net)

@@ -76,20 +76,14 @@ def read_sources(
     file_by_section = {section_name(file): file for file in tables}
     sources: dict[str, list[SourceOptions]] = {}
     for name, entries in settings.get(SECTIONS, {}).items():
-        where = f"{FILE} section {name}"
-        if name not in file_by_section:
-            diagnostics.add_error(
-                where,
-                "is unknown",
-                suggest_name(name, file_by_section) or f"known: {', '.join(file_by_section)}",
-            )
-        elif file_by_section[name] == TARIFF_FILE and len(entries) > 1:
+        where, file = f"{FILE} section {name}", file_by_section.get(name)
+        if file is None:
+            advice = suggest_name(name, file_by_section) or f"known: {', '.join(file_by_section)}"
+            diagnostics.add_error(where, "is unknown", advice)
+        elif file == TARIFF_FILE and len(entries) > 1:
             diagnostics.add_error(where, "is listed more than once", "keep one of them")
         else:
-            file = file_by_section[name]
-            sources[file] = [
-                _read_source(where, file, raw, settings, diagnostics) for raw in entries
-            ]
+            sources[file] = [_read_source(where, file, e, settings, diagnostics) for e in entries]
     return sources
 
 
@@ -110,37 +104,31 @@ def _read_source(
             diagnostics.add_error(where, "is unknown", suggest_name(key, keys) or advice)
         elif key in ("buy", "sell"):
             values[key] = read_formula(where, value, settings, diagnostics)
+        elif expected := _expected(key, value):
+            diagnostics.add_error(where, f"is {str(value)[:40]!r}, expected {expected}")
+        elif key in ("columns", "where"):
+            values[key] = {normalise_text(name): _texts(entry) for name, entry in value.items()}
+        elif key == "ignore":
+            values[key] = _texts(value)
         else:
-            try:
-                values[key] = _convert(key, value)
-            except ValueError as expected:
-                diagnostics.add_error(where, f"is {str(value)[:40]!r}, expected {expected}")
+            values[key] = value if key in ("file", "cumulative") else normalise_text(value)
     return SourceOptions(table=file, **values)
 
 
-def _convert(key: str, value: Any) -> Any:
-    """Return the value of a field of :class:`SourceOptions`.
-
-    Raises
-    ------
-    ValueError
-        The value is invalid. The message says what is expected.
-    """
+def _expected(key: str, value: Any) -> str:
+    """Return what a key needs; empty if the value is valid."""
     if key in ("columns", "where"):
-        if not isinstance(value, dict):
-            raise ValueError('a table such as { name = "text" }')
-        return {normalise_text(name): _texts(entry) for name, entry in value.items()}
+        is_valid = isinstance(value, dict) and all(map(_texts, value.values()))
+        return "" if is_valid else 'a table of strings or their lists, such as { name = "text" }'
     if key == "ignore":
-        return _texts(value)
-    if expected := expected_value(key, value, _CHOICES):
-        raise ValueError(expected)
-    if key == "unit" and unit_of(value) is None:
-        raise ValueError('a unit such as "kWh", "W" or "EUR/MWh"')
-    return value if key in ("file", "cumulative") else normalise_text(value)
+        return "" if _texts(value) else "a string or a list of strings"
+    if key == "unit" and unit_of(str(value)) is None:
+        return 'a unit such as "kWh", "W" or "EUR/MWh"'
+    return expected_value(key, value, _CHOICES)
 
 
-def _texts(value: Any) -> tuple[str, ...]:
+def _texts(value: Any) -> list[str]:
+    """Return a string or a list of strings as a list; empty for any other value."""
     entries = value if isinstance(value, list) else [value]
-    if not entries or not all(isinstance(entry, str | int) for entry in entries):
-        raise ValueError("a string or a list of strings")
-    return tuple(normalise_text(str(entry)) for entry in entries)
+    is_valid = all(isinstance(entry, str | int) for entry in entries)
+    return [normalise_text(str(entry)) for entry in entries if is_valid]

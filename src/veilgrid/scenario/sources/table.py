@@ -2,27 +2,28 @@
 
 import re
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from datetime import date
 from functools import cached_property
 from itertools import compress
 from math import isfinite
-from typing import Final, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn
 
-from veilgrid.errors import InputError
+from veilgrid.errors import Finding, InputError
+from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.discovery import InputFile
+from veilgrid.scenario.meters.tables import join_sheets
 from veilgrid.scenario.series.axis import find_time_columns
 from veilgrid.scenario.series.labels import IDENTIFIER, UNIT_COLUMN, series_unit
 from veilgrid.scenario.series.shapes import Grid, read_grids
 from veilgrid.scenario.series.time_columns import TIME_ALIASES, TimeColumns, is_time, split_words
 from veilgrid.scenario.sources.options import SourceOptions
-from veilgrid.scenario.timestamps import parse_time
+from veilgrid.scenario.timestamps import is_time_of_day
+from veilgrid.tables.cells import NumberedRow
 from veilgrid.tables.reader import (
     Diagnostics,
     HeaderMatcher,
     TableSchema,
-    check_rows_above_header,
     format_names,
     parse_quantity,
     quote_text,
@@ -39,16 +40,55 @@ _IMPLIED_UNITS: Final = (
 """Units that Solcast and Forecast.Solar do not write into their headers."""
 
 
-@dataclass(frozen=True, slots=True)
-class Term:
+@dataclass(frozen=True, kw_only=True)
+class Request:
+    """What a caller needs of a table, and what it knows about it.
+
+    Attributes
+    ----------
+    unit, default_unit
+        The unit of the result, and that of the numbers of a file that states none.
+    check
+        Returns the problem with a value, or an empty string. The valid values form one range.
+    is_recording
+        True if the horizon is to follow the measurements, which may have gaps and feed-in.
+    default_name
+        The owner of a series that has no name; empty if that is not clear.
+    is_open
+        True if no list of members exists, so that every column of numbers adds one.
+    read_elsewhere
+        The columns that other sections of the settings read from the same file.
+    meter_sections, plant_owners
+        The sections of ``meters.toml``, and the folded names of the members that have a plant.
+    """
+
+    horizon: Horizon
+    unit: str = ""
+    default_unit: str = ""
+    check: Callable[[float], str] | None = None
+    is_recording: bool = False
+    default_name: str = ""
+    is_open: bool = False
+    read_elsewhere: Collection[str] = ()
+    meter_sections: Sequence[Mapping[str, Any]] = ()
+    plant_owners: Collection[str] = ()
+
+    @property
+    def is_price(self) -> bool:
+        """Whether the values are no powers, so that they hold until they change."""
+        return not self.unit or "/" in self.unit
+
+
+class Term(NamedTuple):
     """A column that is added to the series of ``name``, or with a ``sign`` of -1 subtracted.
 
     ``unit`` is ``None`` if neither the table nor its section of the settings states one.
     """
 
     name: str
-    position: int
-    unit: Unit | None
+    header: str
+    position: int = -1
+    unit: Unit | None = None
     sign: float = 1.0
 
 
@@ -96,6 +136,10 @@ class SourceTable:
         """
         matcher = series_matcher(schema)
         grid, *further = read_grids(file, diagnostics, matcher)
+        if grid.sheet and (grid := join_sheets([grid, *further])).sheet:
+            problem = "has readings for the same times in several sheets"
+            raise InputError([Finding(file.name, problem, "save each sheet as a file of its own")])
+        further = [own for own in further if not own.sheet]
         rows = list(without_comments(grid.file, grid.header, grid.rows, diagnostics))
         ignored = frozenset(grid.require_column(name, "ignore") for name in source.ignore)
         table = cls(replace(grid, rows=rows), source, matcher, diagnostics, ignored, further)
@@ -104,17 +148,19 @@ class SourceTable:
         for name, accepted in source.where.items():
             position = grid.require_column(name, "where")
             cells = table.grid.columns[position]
-            table = table.select([cell in accepted for cell in cells], position)
+            table = table.with_rows(
+                compress(table.grid.rows, map(accepted.__contains__, cells)), position
+            )
             if not table.grid.rows:
                 present = format_names(dict.fromkeys(cells))
                 problem = f"has no row with {quote_text(accepted[0])}, only {present}"
                 table.reject(grid.location(position), problem, where={name: cells[0]})
         return table
 
-    def select(self, is_chosen: Sequence[bool], *keys: int) -> "SourceTable":
-        """Return some rows. The columns ``keys``, which have selected them, are then skipped."""
-        grid = replace(self.grid, rows=list(compress(self.grid.rows, is_chosen)))
-        return replace(self, grid=grid, skipped=self.skipped | {*keys})
+    def with_rows(self, rows: Iterable[NumberedRow], *skipped: int) -> "SourceTable":
+        """Return some rows, without further columns such as those that have selected them."""
+        grid = replace(self.grid, rows=list(rows))
+        return replace(self, grid=grid, skipped=self.skipped | {*skipped})
 
     def reject(self, place: str, problem: str, remedy: str = "", **proposal: object) -> NoReturn:
         """Raise the error that a change of the file, or the proposed setting, removes."""
@@ -125,6 +171,11 @@ class SourceTable:
     def header_location(self) -> str:
         """The location of the header for a message."""
         return f"{self.grid.file} row {self.grid.header_line}"
+
+    def known_name(self, text: str) -> str:
+        """Return the one bus or device that a text names, or an empty string."""
+        matches = self.matcher.match_cell(text)
+        return matches[0].column if len(matches) == 1 and self.matcher.names_series(text) else ""
 
     @cached_property
     def named(self) -> list[int]:
@@ -144,8 +195,7 @@ class SourceTable:
     @cached_property
     def others(self) -> list[int]:
         """The columns that have a header, and are neither skipped nor times."""
-        times = self.time_columns
-        used = {*times.positions.values(), *times.redundant, *self.skipped}
+        used = self.time_columns.held | self.skipped
         return [p for p, header in enumerate(self.grid.header) if header and p not in used]
 
     @cached_property
@@ -166,7 +216,7 @@ class SourceTable:
     def has_dates(self) -> bool:
         """Whether its times have dates, and so do not depend on the horizon."""
         return any(
-            is_time(cell) and parse_time(cell, date.min) == parse_time(cell, date(2000, 1, 1))
+            is_time(cell) and not is_time_of_day(cell)
             for position in self.time_columns.positions.values()
             for cell in self._sample(position)[:3]
         )
@@ -214,9 +264,7 @@ class SourceTable:
             If a column is missing, repeated or without a name, or has an impossible unit.
         """
         grid, own = self.grid, Diagnostics()
-        self.check_titles()
-        times = self.time_columns
-        skipped = {*times.positions.values(), *times.redundant, *self.skipped}
+        skipped = self.time_columns.held | self.skipped
         columns = self.matcher.identify_columns(
             self.header_location, grid.header, grid.units, grid.rows, own, skipped
         )
@@ -224,15 +272,12 @@ class SourceTable:
             raise InputError(own.errors)
         self.diagnostics.warnings += own.warnings
         known = {column.position for column in columns if column.is_known} & {*self.named}
-        terms = [Term(c.name, c.position, c.unit) for c in columns if c.position in known]
+        terms = [
+            Term(c.name, grid.header[c.position], c.position, c.unit)
+            for c in columns
+            if c.position in known
+        ]
         return terms, [column.position for column in columns if column.position not in known]
-
-    def check_titles(self) -> None:
-        """Warn of the rows above the header, and reject them if they look like data."""
-        grid = self.grid
-        above = [row for row in grid.titles if row[0] < grid.header_line]
-        header = grid.header_line, grid.header
-        check_rows_above_header(grid.file, [*above, header], self.diagnostics)
 
     def term(self, name: str, position: int, sign: float = 1.0) -> Term:
         """Return a chosen column with the unit of the settings, its header or a column of units."""
@@ -247,7 +292,7 @@ class SourceTable:
                 if len(units) > 1 or (units and not unit):
                     problem = f"is {format_names(units)}, not one unit of power, energy or price"
                     self.reject(grid.location(other), problem, where={header: units[0]})
-        return Term(name, position, unit_of(unit or grid.layout.unit), sign)
+        return Term(name, grid.header[position], position, unit_of(unit or grid.layout.unit), sign)
 
     def warn_of_unread(self, used: Collection[int | None]) -> None:
         """Warn of the columns of numbers that are neither used nor identifiers."""

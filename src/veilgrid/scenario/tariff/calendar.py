@@ -19,12 +19,13 @@ _DAYS: Final = _abbreviations(
     "monday tuesday wednesday thursday friday saturday sunday",
     "montag dienstag mittwoch donnerstag freitag samstag sonntag",
 )
-_MONTHS: Final = _abbreviations(
+MONTHS: Final = _abbreviations(
     3,
     "january february march april may june july august september october november december",
     "januar februar märz april mai juni juli august september oktober november dezember",
     "jänner feber mrz",
 ) | {f"{number + 1:0{width}}": number for number in range(12) for width in (1, 2)}
+"""The months, from 0 for January, by their names, abbreviations and numbers."""
 _DAY_GROUPS: Final = {
     **dict.fromkeys(("", "all", "daily", "every day", "täglich"), "mon-sun"),
     **dict.fromkeys(("weekday", "weekdays", "workday", "workdays", "working days"), "mon-fri"),
@@ -40,7 +41,7 @@ def parse_weekdays(text: str) -> frozenset[int] | None:
 
 def parse_months(text: str) -> frozenset[int] | None:
     """Return the months that a text names, from 0 for January; ``None`` if it is no such list."""
-    return _parse_ranges(text, _MONTHS, _MONTH_GROUPS, 12)
+    return _parse_ranges(text, MONTHS, _MONTH_GROUPS, 12)
 
 
 def _parse_ranges(

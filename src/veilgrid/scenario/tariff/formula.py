@@ -57,25 +57,20 @@ def read_formula(
     for key, value in terms.items():
         location = f"{where}.{key}" if isinstance(raw, dict) else where
         if key not in FORMULA_KEYS:
-            diagnostics.add_error(
-                location,
-                "is unknown",
-                suggest_name(key, FORMULA_KEYS) or f"for example {FORMULA_EXAMPLE}",
-            )
+            advice = suggest_name(key, FORMULA_KEYS) or f"for example {FORMULA_EXAMPLE}"
+            diagnostics.add_error(location, "is unknown", advice)
             continue
         try:
-            is_share = key in ("factor", "vat")
-            values[key] = (
-                _parse_fraction(key, value) if is_share else _parse_amount(value, settings)
-            )
+            if key in ("factor", "vat"):
+                values[key] = _parse_fraction(key, value)
+            else:
+                values[key] = _parse_amount(value, settings)
+                currency = settings.get("currency", "EUR")
+                warn_of_high_price(location, values[key] / 1000, currency, diagnostics)
         except ValueError as expected:
             example = FORMULA_EXAMPLE if isinstance(raw, dict) else f'"{TEXT_EXAMPLE}"'
             advice = f"for example {example}"
             diagnostics.add_error(location, f"is {str(value)[:40]!r}, expected {expected}", advice)
-        if key in ("markup", "fees") and key in values:
-            warn_of_high_price(
-                location, values[key] / 1000, settings.get("currency", "EUR"), diagnostics
-            )
     return PriceFormula(**values)
 
 
@@ -84,16 +79,11 @@ def _terms_of_text(raw: Any) -> dict[str, Any]:
     match = _TEXT.fullmatch(raw.strip()) if isinstance(raw, str) else None
     if match is None:
         return {"factor": 0.0, "fees": raw}
-    amounts = [
-        sign.strip("+") + text.strip()
-        for sign, text in re.findall(r"([-+])([^-+]+)", match["terms"])
-    ]
+    terms = re.findall(r"([-+])([^-+]+)", match["terms"])
+    amounts = [sign.strip("+") + text.strip() for sign, text in terms]
     vat = amounts.pop() if amounts and amounts[-1].endswith("%") else 0.0
-    return {
-        "factor": (match["sign"] or "") + (match["factor"] or "1"),
-        "markup": amounts,
-        "vat": vat,
-    }
+    factor = (match["sign"] or "") + (match["factor"] or "1")
+    return {"factor": factor, "markup": amounts, "vat": vat}
 
 
 def warn_of_high_price(where: str, per_kwh: float, currency: str, diagnostics: Diagnostics) -> None:

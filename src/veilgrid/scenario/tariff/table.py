@@ -4,6 +4,7 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
+from itertools import compress
 from math import isfinite
 from typing import Final
 
@@ -15,14 +16,16 @@ from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.series.labels import series_unit
 from veilgrid.scenario.series.settings import Unclear
 from veilgrid.scenario.series.time_columns import is_time, split_words
+from veilgrid.scenario.sources.alignment import Alignment, read_terms
 from veilgrid.scenario.sources.options import SourceOptions
-from veilgrid.scenario.sources.parts import Column, Part, Request, TimedRows, read_columns
 from veilgrid.scenario.sources.reader import SeriesTable
-from veilgrid.scenario.sources.table import SourceTable, Term
+from veilgrid.scenario.sources.spans import read_spans
+from veilgrid.scenario.sources.table import Request, SourceTable, Term
 from veilgrid.scenario.tariff.calendar import parse_months, parse_weekdays
 from veilgrid.scenario.tariff.formula import FORMULA_EXAMPLE, TEXT_EXAMPLE
-from veilgrid.scenario.tariff.schedule import CALENDAR_ALIASES, find_schedule
+from veilgrid.scenario.tariff.schedule import CALENDAR_ALIASES, find_schedule, read_schedule
 from veilgrid.tables.cells import Sheet
+from veilgrid.tables.numbers import Numbers
 from veilgrid.tables.reader import (
     TOTALS_LABEL,
     Diagnostics,
@@ -79,13 +82,13 @@ def open_tariff(
         currency=currency,
     )
     table = SourceTable.open(file, source, schema, diagnostics)
-    is_note = [_is_note(list(filter(None, cells))) for _, cells in table.grid.rows]
-    if all(is_note):  # Its cells are then reported as invalid.
+    notes = {line: cells for line, cells in table.grid.rows if _is_note([*filter(None, cells)])}
+    if len(notes) == len(table.grid.rows):  # Its cells are then reported as invalid.
         return table
-    for line, cells in (row for row, skip in zip(table.grid.rows, is_note, strict=True) if skip):
+    for line, cells in notes.items():
         problem = f"has no price for a time and is skipped: {quote_text(max(cells, key=len))}"
         diagnostics.add_warning(f"{file.name} row {line}", problem)
-    return table.select([not skip for skip in is_note])
+    return table.with_rows(row for row in table.grid.rows if row[0] not in notes)
 
 
 def _is_note(texts: list[str]) -> bool:
@@ -101,27 +104,17 @@ def _is_note(texts: list[str]) -> bool:
 
 
 class TariffFile:
-    """A tariff's table on a horizon. Its methods raise an `InputError` if it is unusable.
-
-    Attributes
-    ----------
-    has_offsets
-        True if its times state their offset from UTC.
-    """
+    """A tariff's table on a horizon. Its methods raise an `InputError` if it is unusable."""
 
     def __init__(self, table: SourceTable, request: Request) -> None:
         self._request = request
-        self._rows: TimedRows | None = None
-        self.has_offsets = False
-        if schedule := find_schedule(table):
-            self.table = replace(table, skipped=table.skipped | {*schedule.positions.values()})
-            self._part = schedule.part(request.horizon)
-            return
-        self.table = _first_auction(table)
-        self.table.require_one_series()
-        self._rows = TimedRows(self.table, request)
-        self._part = self._rows.part
-        self.has_offsets = self._rows.times.has_offsets
+        if positions := find_schedule(table):
+            self.table = table.with_rows(table.grid.rows, *positions.values())
+            self.spans = read_schedule(table, positions, request.horizon)
+        else:
+            self.table = _first_auction(table)
+            self.table.require_one_series()
+            self.spans = read_spans(self.table, request)
 
     @cached_property
     def cells(self) -> Table:
@@ -130,30 +123,27 @@ class TariffFile:
         header = [grid.full_header(position) for position in range(len(grid.header))]
         sheet = Sheet("", grid.separator, [(grid.header_line, header), *grid.rows])
         plain = HeaderMatcher(TableSchema(required=()))
-        cells = parse_table(grid.file, sheet, plain, own, header_index=0)
+        cells = parse_table(grid.file, sheet, plain, own)
         if cells is None or own.errors:
             raise InputError(own.errors)
         return cells
 
     def align(self, columns: Mapping[str, Sequence[float]]) -> dict[str, Floats]:
         """Return further rates, which the caller has parsed for each row, by interval."""
-        rates = [Column(name=n, header=n, values=np.array(own)) for n, own in columns.items()]
-        return self._aligned([replace(self._part, columns=rates)], self.table).values()
+        rates = [(Term(name, name), Numbers(np.array(own))) for name, own in columns.items()]
+        aligned = Alignment(self.table, self._request, self.spans, rates)
+        return {own.term.name: own.values for own in aligned.series(self.table.grid.lines)}
 
     def prices(self, skipped: Sequence[int] = ()) -> SeriesTable:
         """Return ``buy`` and ``sell`` after their formulas. ``skipped`` are other rates."""
         table = replace(self.table, skipped=self.table.skipped | {*skipped})
-        terms, source = self._price_terms(table), table.source
-        if self._rows:
-            parts = self._rows.parts(terms, finds_registers=False)
-        else:
-            columns = read_columns(table, terms, self._request, 60.0)
-            parts = [replace(self._part, columns=columns)]
-        result = self._aligned(parts, table)
+        terms, source = _price_terms(table), table.source
+        found = read_terms(table, self._request, self.spans, terms, may_count=False)
+        result = SeriesTable(series={own.term.name: own for own in found})
         buy = result.series["buy"]
         sell = result.series.get("sell", buy)
         if source.sell is None and sell is buy:
-            _warn_of_one_price(table, buy.column.header)
+            _warn_of_one_price(table, buy.term.header)
         elif source.sell is None and _has_inverted_sell(buy.values, sell.values):
             problem = (
                 "has a mostly negative price for feed-in, so members pay for what they feed in"
@@ -166,33 +156,27 @@ class TariffFile:
             result.series[name] = replace(series, values=values)
         return result
 
-    def _aligned(self, parts: Sequence[Part], table: SourceTable) -> SeriesTable:
-        result, error_count = SeriesTable(), len(table.diagnostics.errors)
-        result.add(parts, table, self._request)
-        result.is_valid = len(table.diagnostics.errors) == error_count
-        return result
 
-    def _price_terms(self, table: SourceTable) -> list[Term]:
-        """Return the columns ``buy`` and ``sell``; a single market price is read as ``buy``."""
-        grid, currency = table.grid, table.matcher.schema.currency.upper()
-        headers = [grid.header[position] for position in table.named]
-        roles = {match.column for header in headers for match in table.matcher.match_cell(header)}
-        is_retail = "sell" in roles or any(_RETAIL.search(split_words(h)) for h in headers)
-        if table.source.price:
-            position = grid.require_column(table.source.price, "price")
-        elif is_retail or not table.numeric:
-            return _retail_terms(table)
-        else:
-            position = _market_column(table, currency)
-            table.warn_of_unread([position])
-        table.check_titles()
-        units = {word: unit_of(word) for word in split_words(grid.header[position]).upper().split()}
-        codes = [code for code, unit in units.items() if unit and unit.currencies == {code}]
-        if currency and codes and currency not in codes:
-            problem = f"is in {codes[0]}, but the currency is {currency}"
-            remedy = "correct the currency, or download the other prices"
-            table.reject(grid.location(position), problem, remedy)
-        return [table.term("buy", position)]
+def _price_terms(table: SourceTable) -> list[Term]:
+    """Return the columns ``buy`` and ``sell``; a single market price is read as ``buy``."""
+    grid, currency = table.grid, table.matcher.schema.currency.upper()
+    headers = [grid.header[position] for position in table.named]
+    roles = {match.column for header in headers for match in table.matcher.match_cell(header)}
+    is_retail = "sell" in roles or any(_RETAIL.search(split_words(h)) for h in headers)
+    if table.source.price:
+        position = grid.require_column(table.source.price, "price")
+    elif is_retail or not table.numeric:
+        return _retail_terms(table)
+    else:
+        position = _market_column(table, currency)
+        table.warn_of_unread([position])
+    units = {word: unit_of(word) for word in split_words(grid.header[position]).upper().split()}
+    codes = [code for code, unit in units.items() if unit and unit.currencies == {code}]
+    if currency and codes and currency not in codes:
+        problem = f"is in {codes[0]}, but the currency is {currency}"
+        remedy = "correct the currency, or download the other prices"
+        table.reject(grid.location(position), problem, remedy)
+    return [table.term("buy", position)]
 
 
 def _retail_terms(table: SourceTable) -> list[Term]:
@@ -247,7 +231,8 @@ def _first_auction(table: SourceTable) -> SourceTable:
             remedy = "for another, remove its rows"
             warning = table.source.unclear(file, place, problem, remedy, where={header: other})
             table.diagnostics.warnings.append(warning)
-        return table.select([auction == first[time] for time, auction in pairs], position)
+        rows = compress(table.grid.rows, (auction == first[time] for time, auction in pairs))
+        return table.with_rows(rows, position)
     return table
 
 
