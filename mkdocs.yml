@@ -6,15 +6,12 @@ theme:
   name: material
   font: false
   features: [navigation.sections, content.code.copy]
+extra_css: [tools/manual.css]
 plugins: [search]
 markdown_extensions:
   - tables
   - toc: {permalink: true}
-  - pymdownx.superfences:
-      custom_fences:  # The theme draws these diagrams in the browser, and loads Mermaid for that.
-        - name: mermaid
-          class: mermaid
-          format: !!python/name:pymdownx.superfences.fence_code_format
+  - pymdownx.superfences
 validation:
   omitted_files: warn
   absolute_links: warn

@@ -13,6 +13,7 @@ import sys
 import tomllib
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from xml.etree import ElementTree
 
 import click
 import pytest
@@ -36,6 +37,8 @@ USERS_PAGES = [page for page in PAGES if page not in DEVELOPERS_PAGES]
 BLOCK = re.compile(r"^```python\n(.*?)^```", re.DOTALL | re.MULTILINE)
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 OPTION = re.compile(r"[` ](--[a-z][a-z-]+)")
+FOREIGN_RESOURCE = re.compile(r'<(?!a )\w+ [^>]*(?:src|href)="(?:https?:)?//|<pre class="mermaid"')
+"""The theme fetches Mermaid from another host as soon as a page has a block of that class."""
 OTHER_PROGRAMS_OPTIONS = ("--map-root-user", "--net", "--exclude")
 
 
@@ -131,13 +134,16 @@ def _documented(transform: Callable[[str], str] = str) -> dict[str, str]:
 
 
 def test_the_page_on_the_command_line_has_every_command_with_every_option() -> None:
-    """The completed page has each command's options, and its source repeats no table of them."""
+    """The completed page has each command's help and options, and its source repeats neither."""
     source = {verb.strip(): section for verb, section in _documented().items()}
     completed = {verb.strip(): section for verb, section in _documented(complete_page).items()}
     assert set(source) == {name for name, _ in _commands()}
     for name, command in _commands():
         options = [p for p in command.params if isinstance(p, click.Option) and not p.hidden]
         assert "| `--" not in source[name], name
+        summary = (command.help or "").partition("\n")[0]
+        assert summary in completed[name], name
+        assert summary not in source[name], name
         missing = {option.opts[0] for option in options if option.opts[0] not in completed[name]}
         assert missing <= {"--json", "--seed"}, name
 
@@ -183,12 +189,22 @@ def test_the_operators_troubleshooting_table_quotes_real_messages() -> None:
     assert [text for text in quoted if text not in messages] == []
 
 
-def test_the_site_builds_without_a_broken_link_or_anchor(tmp_path: Path) -> None:
+def test_the_site_has_its_links_and_diagrams_and_loads_nothing_from_other_hosts(
+    tmp_path: Path,
+) -> None:
     command = [sys.executable, str(ROOT / "tools" / "manual.py"), str(tmp_path)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     assert "member_power_max_kw" in (tmp_path / "search" / "search_index.json").read_text("utf-8")
-    assert '<pre class="mermaid">' in (tmp_path / "docs" / "architecture.html").read_text("utf-8")
+    for page in (ROOT / "docs").rglob("*.md"):
+        built = tmp_path / page.relative_to(ROOT).with_suffix(".html")
+        diagrams = re.findall(rf'<img [^>]*src="({page.stem}-\d+\.svg)"', built.read_text("utf-8"))
+        assert len(diagrams) == page.read_text("utf-8").count("```mermaid"), _name(page)
+        for name in diagrams:
+            svg = ElementTree.parse(built.with_name(name)).getroot()  # noqa: S314 - our own file
+            assert svg.get("aria-roledescription") in ("flowchart-v2", "sequence"), name
+    for built in tmp_path.rglob("*.html"):
+        assert FOREIGN_RESOURCE.findall(built.read_text("utf-8")) == [], built
 
 
 def test_help_shows_every_page_that_a_message_names() -> None:
