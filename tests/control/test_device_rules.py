@@ -66,6 +66,16 @@ def choose(device: DeviceState, kw: float, now_s: float = NOW_S, **changes) -> O
     return choose_for_store(device, role_of(device), wish, now_s, is_closing=False)
 
 
+@pytest.mark.parametrize(("writes_left", "mode"), [(1.0, "normal"), (2.0, "power"), (3.0, "power")])
+def test_a_car_that_cannot_wait_gets_full_power_however_few_writes_are_left(
+    writes_left, mode
+) -> None:
+    car = device_of("car", "power", 3.5)
+    car.writes_left = writes_left
+    chosen = choose(car, 4.0, own=4.0, leeway=Leeway(4.0, 4.0, 4.0, is_pressing=True))
+    assert chosen == Option(4.0, mode)
+
+
 @pytest.mark.parametrize(
     ("is_urgent", "least_writes", "gap_s"), [(True, 2.0, 55.0), (False, 4.0, 115.0)]
 )

@@ -181,7 +181,9 @@ def _choose_power(device: DeviceState, role: StoreRole, wish: Wish, present: Opt
         stepped = demand
     is_switching = settings.min_kw > 0.0 and (demand > 0.0) != (present.demand > 0.0)
     is_short = role.discharge is None or leeway.is_pressing
-    is_short &= present.demand < leeway.low - 0.1 * deadband
+    # A need that cannot wait is not hidden by a deadband that has widened to save writes.
+    margin = 0.1 * (settings.deadband_kw if leeway.is_pressing else deadband)
+    is_short &= present.demand < leeway.low - margin
     is_due = is_switching or is_short or present.mode != "power"
     return (
         Option(stepped, "power") if is_due or abs(demand - present.demand) > deadband else present
