@@ -1,11 +1,16 @@
 """A battery and a car behind a real evcc follow a community for an hour; see `real_evcc`.
 
 The tariff is flat and the home has no sun, so only the community can move its devices: the
-neighbours' PV has a surplus in some quarter hours. Operator, parties and members are real
-processes. Their clock begins at yesterday's gate closure, and is the real one after the plan.
+neighbours' PV has a surplus, then a quarter hour of cloud, and then a surplus for half an hour.
+The car arrives before that, as it usually does, and needs a little more than the surplus gives it.
+So it has to wait, start, pause and resume, and its plan is still running after the hour.
+
+Operator, parties and members are real processes. Their clock begins at yesterday's gate closure,
+and is the real one after the plan.
 """
 
 import contextlib
+import math
 import os
 import re
 import secrets
@@ -28,14 +33,22 @@ from veilgrid.community.settings import local_node_files
 from veilgrid.home.add_device import add_device
 from veilgrid.home.connectors.abilities import load_results
 from veilgrid.home.connectors.connection import load_connection, load_report
-from veilgrid.home.devices.wishes import Departure, Wishes, save_wishes
+from veilgrid.home.connectors.evcc.api import EvccState
 from veilgrid.runtime.supervisor.fork_server import child_environment
 
 MEMBERS = {"anna": "home-2", "ben": "home-6", "cleo": "home-4"}
 NEIGHBOURS = ("home-1", "home-3", "home-5")
 CAR = {"device": "car", "bus": "home-2", "kind": "ev_charger", "charge_max_kw": "11"}
 CAR |= {"energy_required_kwh": "1", "window_start": "02:00", "window_end": "03:00"}
+CAR_KW, NEED_KWH = 11.0, 8.5
 QUARTER_S, HOUR_S, SAMPLE_S = 900, 3600, 10
+SETUP_S = 1020
+"""The most time that founding, planning and the battery's test may take."""
+CHARGER_SETTINGS = (
+    *("mode", "minCurrent", "maxCurrent", "phasesConfigured", "limitSoc", "limitEnergy"),
+    *("enableThreshold", "disableThreshold", "enableDelay", "disableDelay", "priority"),
+    *("smartCostLimit", "planEnergy", "planTime"),
+)
 
 
 class Sample(NamedTuple):
@@ -45,6 +58,14 @@ class Sample(NamedTuple):
     mode: str
     battery_kw: float
     car_kw: float
+
+
+class Figures(NamedTuple):
+    """The results of the hour. The mean powers are indexed by whether there was a surplus."""
+
+    live_share: float
+    battery_kw: dict[bool, float]
+    car_kw: dict[bool, float]
 
 
 def quarter_of(time_s: float) -> int:
@@ -113,59 +134,116 @@ def running_nodes(folder: Path, clock: ShiftedClock) -> Iterator[dict[str, subpr
 def follow_community(program: Path, folder: Path) -> None:
     now = datetime.now(ZoneInfo(ZONE))
     assert 3 <= now.hour < 21, f"start between 03:00 and 21:00 in {ZONE}"
-    last = quarter_of(time.time() + HOUR_S + 420)
-    sunny = {last - 4, last - 2, last, last + 1}
+    first = quarter_of(time.time() + SETUP_S) + 1
+    sunny = {first, first + 2, first + 3}
+    arrival_s, departure_s = (first - 2) * QUARTER_S, (first + 5) * QUARTER_S
+    stay = {"window_start": clock_text(arrival_s), "window_end": clock_text(departure_s)}
+    print("surplus in the quarter hours from", *(clock_text(n * QUARTER_S) for n in sorted(sunny)))
+    print(f"the car needs {NEED_KWH} kWh by {clock_text(departure_s)}")
     clock, member = ShiftedClock(folder / "clock"), folder / "anna"
     clock.set((now - timedelta(1)).replace(hour=23, minute=0, second=0))
     with clock.installed():
         found(folder, sunny)
     tariff, settings = serve_tariff(member), settings_of(member)
-    add_device(settings.owner_folder, CAR)
+    add_device(settings.owner_folder, CAR | stay | {"energy_required_kwh": str(NEED_KWH)})
     with (
         contextlib.closing(SimulatedHome()) as home,
         running_evcc(program, folder / "evcc", home, tariff) as url,
     ):
+        home.soc_percent = 30.0
+        print("evcc's settings:", settings_before := _evcc_settings(url))
         veilgrid("connect", "evcc", member, url, "--battery-kw", BATTERY_KW)
         (settings.owner_folder / "available_kw.csv").write_text("time,solar\n00:00,0.001\n")
         with running_nodes(folder, clock) as processes:
-            log = folder / "anna-site.log"
-            wait_for("the day is planned", lambda: "the day-ahead sums" in log.read_text(), 900)
-            clock.set(datetime.now(ZoneInfo(ZONE)))
-            veilgrid("connect", "evcc", member, "--control")
-            connection = load_connection(settings)
-            wait_for(
-                "the battery has passed its test",
-                lambda: load_results(settings, connection)["battery"].state == "passed",
-                600,
-            )
-            samples = _run_hour(member, home, sunny)
-            wait_for("a command is in force", lambda: home.mode != "normal", QUARTER_S)
-            print(f"killed with the battery in {home.mode} and the car at {home.car_kw:.1f} kW")
-            processes["anna-site"].kill()
-            wait_for("the battery has its own control", lambda: home.mode == "normal", 90)
-        point = lambda: ask(url, "state")["loadpoints"][0]  # noqa: E731
-        wait_for("the car's plan has ended", lambda: not point()["effectivePlanTime"], 600)
-        wait_for("the car waits for sun, as it would by itself", lambda: not home.car_kw, 400)
-        assert (point()["mode"], point()["maxCurrent"], home.mode) == ("pv", 16, "normal")
-    _judge(samples)
+            _take_control(member, clock)
+            # The hour ends in the second surplus if it begins 2 to 25 minutes before the first.
+            wait_for("the car arrives", lambda: time.time() > first * QUARTER_S - 1500, SETUP_S)
+            assert time.time() < first * QUARTER_S - 120, "the setup has taken too long"
+            home.is_plugged = True
+            samples = _run_hour(member, home, url, sunny)
+            figures = _summarise(samples)
+            _kill_in_command(processes["anna-site"], home, url)
+        _check_own_control(home, url, departure_s)
+        assert _evcc_settings(url) == settings_before, _evcc_settings(url)
+        print("evcc's settings are as before")
+    _judge(figures)
 
 
-def _run_hour(member: Path, home: SimulatedHome, sunny: set[int]) -> list[Sample]:
-    settings, began_s, samples = settings_of(member), time.time(), []
-    departure_s = began_s + HOUR_S + 120
-    sunny_s = sum(quarter_of(time_s) in sunny for time_s in range(int(began_s), int(departure_s)))
-    wish = Departure(round(0.85 * 11 * sunny_s / HOUR_S, 1), departure_s, began_s, is_plugged=True)
-    print(f"the car needs {wish.kwh} kWh by {clock_text(departure_s)}")
-    save_wishes(settings, {"home-2": Wishes(departures={"car": wish})})
-    home.is_plugged, last = True, None
+def _loadpoint(url: str) -> dict:
+    return ask(url, "state")["loadpoints"][0]
+
+
+def _evcc_settings(url: str) -> dict:
+    point = _loadpoint(url)
+    charger = {key: point[key] for key in CHARGER_SETTINGS}
+    return charger | EvccState(ask(url, "state")).battery_settings
+
+
+def _take_control(member: Path, clock: ShiftedClock) -> None:
+    settings, log = settings_of(member), member.parent / "anna-site.log"
+    wait_for("the day is planned", lambda: "the day-ahead sums" in log.read_text(), SETUP_S)
+    clock.set(datetime.now(ZoneInfo(ZONE)))
+    veilgrid("connect", "evcc", member, "--control")
+    connection = load_connection(settings)
+    wait_for(
+        "the battery has passed its test",
+        lambda: load_results(settings, connection)["battery"].state == "passed",
+        600,
+    )
+
+
+def _run_hour(member: Path, home: SimulatedHome, url: str, sunny: set[int]) -> list[Sample]:
+    settings, began_s = settings_of(member), time.time()
+    samples, last_line = [], ""
     while (now_s := time.time()) < began_s + HOUR_S:
-        is_live = _is_live(member)
-        powers_kw = home.battery_kw, home.car_kw
-        samples.append(Sample(now_s, quarter_of(now_s) in sunny, is_live, home.mode, *powers_kw))
-        if (state := (samples[-1][1:], [*map(str, load_report(settings).problems)])) != last:
-            print(clock_text(now_s), *(last := state))
+        home.load_kw = 0.8 + 0.1 * math.sin(now_s / 60)
+        is_sunny = quarter_of(now_s) in sunny
+        sample = Sample(now_s, is_sunny, _is_live(member), home.mode, home.battery_kw, home.car_kw)
+        samples.append(sample)
+        slots = [
+            clock_text(datetime.fromisoformat(slot["end"]).timestamp())
+            for slot in _loadpoint(url).get("plan") or ()
+        ]
+        line = (
+            f"surplus {is_sunny}, live {sample.is_live}, battery {sample.mode} "
+            f"{sample.battery_kw:.0f} kW, car {sample.car_kw:.0f} kW, its slots end at {slots}, "
+            f"problems {[*map(str, load_report(settings).problems)]}"
+        )
+        if line != last_line:
+            print(clock_text(now_s), line)
+        last_line = line
         time.sleep(SAMPLE_S)
     return samples
+
+
+def _kill_in_command(process: subprocess.Popen, home: SimulatedHome, url: str) -> None:
+    """Kill the member's process while both devices do what they would not do by themselves."""
+    wait_for(
+        "both devices charge from the grid by our command",
+        lambda: home.mode == "charge" and home.car_kw and _loadpoint(url)["planActive"],
+    )
+    process.kill()
+    process.wait()
+    print(
+        f"killed with the battery at {home.battery_kw:.1f} kW and the car at {home.car_kw:.1f} kW"
+    )
+    wait_for("the battery has its own control", lambda: home.mode == "normal", 90)
+
+
+def _check_own_control(home: SimulatedHome, url: str, departure_s: float) -> None:
+    """Check that the car gets its energy by its departure, and then follows the home's own sun."""
+    wait_for(
+        "evcc has completed and deleted the car's plan, and the car rests",
+        lambda: not _loadpoint(url)["effectivePlanTime"] and not home.car_kw,
+        departure_s - time.time(),
+    )
+    charged_kwh = _loadpoint(url)["chargedEnergy"] / 1e3
+    print(f"the car has received {charged_kwh:.2f} kWh")
+    assert NEED_KWH <= charged_kwh < NEED_KWH + 0.2
+    home.pv_kw = 7.0
+    wait_for("the battery takes the home's own surplus", lambda: home.battery_kw < -4)
+    wait_for("the car follows the home's own surplus", lambda: 5 < home.car_kw < home.pv_kw, 240)
+    assert home.mode == "normal"
 
 
 def _is_live(member: Path) -> bool:
@@ -173,18 +251,27 @@ def _is_live(member: Path) -> bool:
     return modes[-1].startswith("live")
 
 
-def _judge(samples: list[Sample]) -> None:
-    means = {}
-    for is_sunny in (True, False):
+def _summarise(samples: list[Sample]) -> Figures:
+    battery_kw, car_kw = {}, {}
+    for is_sunny, label in ((True, "with"), (False, "without")):
         part = [sample for sample in samples if sample.is_sunny == is_sunny]
-        means[is_sunny] = fmean(s.battery_kw for s in part), fmean(s.car_kw for s in part)
-        text = "{} the neighbours' surplus: battery {:+.2f} kW, car {:.2f} kW"
-        print(text.format("with" if is_sunny else "without", *means[is_sunny]))
-    print(f"the signal was live for {(share := fmean(s.is_live for s in samples)):.0%} of the hour")
-    assert share > 0.9
-    assert means[True][0] < -0.5 * BATTERY_KW
-    assert means[False][0] > -0.2 * BATTERY_KW
-    assert means[True][1] > 3 * means[False][1]
+        battery_kw[is_sunny] = fmean(sample.battery_kw for sample in part)
+        car_kw[is_sunny] = fmean(sample.car_kw for sample in part)
+        print(
+            f"{len(part) * SAMPLE_S / 60:.0f} minutes {label} the neighbours' surplus: "
+            f"battery {battery_kw[is_sunny]:+.2f} kW, car {car_kw[is_sunny]:.2f} kW"
+        )
+    live_share = fmean(sample.is_live for sample in samples)
+    print(f"the signal was live for {live_share:.0%} of the hour")
+    return Figures(live_share, battery_kw, car_kw)
+
+
+def _judge(figures: Figures) -> None:
+    assert figures.live_share > 0.9
+    assert figures.battery_kw[True] < -0.5 * BATTERY_KW
+    assert figures.battery_kw[False] > -0.2 * BATTERY_KW
+    assert figures.car_kw[True] > 0.9 * CAR_KW
+    assert figures.car_kw[False] < 0.1 * CAR_KW
 
 
 if __name__ == "__main__":
