@@ -131,7 +131,17 @@ def test_a_new_price_is_shown_beforehand_and_needs_no_operator(
 
 def test_a_new_vat_warns_of_a_source_that_may_include_it(community: ChangingCommunity) -> None:
     (community.dso / "inputs.toml").write_text('[buy]\nsource = "http://evcc/api/tariff/grid"\n')
-    assert "bills would add again" in veilgrid("charter", "set", community.dso, "vat_percent=19")
+    assert "bills will wait" in veilgrid("charter", "set", community.dso, "vat_percent=19")
+
+
+def test_a_running_community_names_a_second_source(community: ChangingCommunity) -> None:
+    first, second = "https://api.awattar.de/v1/marketdata", "https://api.energy-charts.info/price"
+    keys = f"buy.source={first}", f"buy.second_source={second}"
+    change = community.call("charter", "set", "dso", *keys)
+    start_day = community.approve(change, "third", "fourth")["start"]
+    source = day_terms(community.state("anna"), start_day).sources.buy
+    assert (source.is_public, source.second.source) == (True, second)
+    assert source.second_source_problem == ""
 
 
 def test_an_invalid_change_is_not_proposed(community: ChangingCommunity) -> None:
@@ -143,6 +153,8 @@ def test_an_invalid_change_is_not_proposed(community: ChangingCommunity) -> None
         ("set", "join_approvals=5"): "only 4 organisation",
         ("set", "zone=Europe/Rome"): "cannot change",
         ("set", "scheme=masked"): "a community always uses sealed",
+        ("set", "buy.logged_vat_percent=19"): "give both",
+        ("set", "buy.logged_vat_percent=31"): "cannot be",
         ("set", "register=x"): "is not a rule",
         ("set", "hosted_members=nowhere"): "no customer's bus",
         ("set", "buy.source=https://example.org/secret"): "only the operator can read",

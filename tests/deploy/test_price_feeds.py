@@ -21,7 +21,8 @@ import pytest
 
 from veilgrid.admin.operator.openadr import OpenAdrServer
 from veilgrid.community.daily.calendar import horizon_on
-from veilgrid.community.daily.sources import InputsFile, Source, net_of_vat, vat_warnings
+from veilgrid.community.daily.sources import InputsFile, Source
+from veilgrid.community.daily.vat import net_of_vat
 from veilgrid.feeds import price_feeds
 from veilgrid.feeds.openadr import Ven, event_limits, event_rates, shortfall_reports
 from veilgrid.feeds.sources import read_source, take_reading, with_period
@@ -373,12 +374,6 @@ def test_the_openadr_exchange_conforms_to_the_specification(server: Server, tmp_
             validate(parse(text), schemas[name])
 
 
-def test_a_factor_that_repeats_the_vat_of_the_bill_is_reported() -> None:
-    gross = InputsFile(buy=Source(factor=1.19))
-    assert "looks like VAT" in vat_warnings(gross, 19.0)[0]
-    assert vat_warnings(gross, 0.0) == vat_warnings(InputsFile(), 19.0) == []
-
-
 def test_another_auction_fills_no_gap_but_can_be_chosen(server: Server, tmp_path: Path) -> None:
     morning = entsoe_series(1, 0).replace("2026-03-29T22:00Z", "2026-03-29T09:00Z")
     server.pages["/prices"] = f"<A>{morning}{entsoe_series(2, -9)}</A>"
@@ -431,31 +426,6 @@ def test_the_vat_of_a_nord_pool_sensor_counts_once(
     prices = read_source(config.buy, "buy", tmp_path, TYPICAL, HORIZON)
     assert prices == pytest.approx(np.array(PRICES) / divisor)
     assert len(warnings) == (config != gross)
-
-
-@pytest.mark.parametrize(
-    ("included", "billed", "divisor", "is_warned"),
-    [
-        (19.0, 19.0, 1.19, False),
-        (19.0, 0.0, 1.0, False),
-        (0.0, 19.0, 1.0, False),
-        (None, 19.0, 1.0, True),
-    ],
-)
-def test_a_retail_source_states_its_vat_or_gets_a_warning(
-    server: Server, tmp_path: Path, included, billed: float, divisor: float, is_warned: bool
-) -> None:
-    server.pages["/api/tariff/grid"] = FORMS["evcc"]
-    source = Source(source=f"{server.url}/api/tariff/grid", includes_vat_percent=included)
-    config, warnings = net_of_vat(InputsFile(buy=source), billed)
-    prices = read_source(config.buy, "buy", tmp_path, TYPICAL, HORIZON)
-    assert prices == pytest.approx(np.array(PRICES) / divisor)
-    assert bool(warnings) == is_warned
-
-
-def test_a_stored_public_source_gets_no_warning_that_an_earlier_release_lacks() -> None:
-    config = InputsFile(buy=Source(source="https://example.org/api/tariff/grid", public=True))
-    assert net_of_vat(config, 19.0) == (config, [])
 
 
 def test_tibber_is_asked_for_the_day_and_needs_its_vat(server: Server, tmp_path: Path) -> None:

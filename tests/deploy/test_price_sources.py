@@ -1,4 +1,4 @@
-"""Rules that hold for all sources of prices: the manual's list, outages, and VAT."""
+"""Rules that hold for all sources of prices: the manual's list, and outages."""
 
 import itertools
 import json
@@ -12,9 +12,8 @@ import pytest
 from tests.deploy import test_price_feeds
 from tests.support.community import PARTIES, Community
 from veilgrid.community.daily.prices import prices_of
-from veilgrid.community.daily.sources import InputsFile, Source, check_vat, net_of_vat
 from veilgrid.community.gate_closure import PlanningRun
-from veilgrid.errors import InputError, TransportError
+from veilgrid.errors import TransportError
 from veilgrid.feeds import sources
 
 RUN = PlanningRun(0.0, "2026-10-26")
@@ -78,35 +77,3 @@ def test_parties_that_see_different_outages_agree_on_real_prices(
         community.step(party, window)
     prices = prices_of(community.log.state, RUN, "buy")
     assert (prices.estimated, prices.values[0]) in {((), 250.0), ((), second_price)}
-
-
-@pytest.mark.parametrize("factor", [1.0, 1.1, 1.25])
-@pytest.mark.parametrize("declared", [None, 25.0])
-@pytest.mark.parametrize("is_public", [False, True])
-@pytest.mark.parametrize(
-    "path",
-    [
-        "/api/tariff/grid",
-        "/api/states/sensor.entsoe_price",
-        "/api/states/sensor.nordpool_kwh_se3_sek_3_10_025",
-        "/api/services/tibber/get_prices",
-    ],
-)
-def test_a_source_with_vat_is_either_rejected_or_made_net(path, is_public, declared, factor):
-    keys = {"factor": factor, "public": is_public, "includes_vat_percent": declared}
-    config = InputsFile(buy=Source(source=f"http://home{path}", **keys))
-    check_vat(config, 0.0)
-    if net_of_vat(config, 25.0)[0].buy.factor == pytest.approx(factor / 1.25):
-        check_vat(config, 25.0)
-    else:
-        with pytest.raises(InputError, match="includes_vat_percent"):
-            check_vat(config, 25.0)
-
-
-def test_the_accounts_are_told_of_a_source_that_does_not_state_its_vat(tmp_path: Path) -> None:
-    path = tmp_path / "inputs.toml"
-    assert sources.undeclared_vat(path, 19.0) == ()
-    path.write_text('[buy]\nsource = "http://evcc.local/api/tariff/grid"\npublic = true\n')
-    (warning,) = sources.undeclared_vat(path, 19.0)
-    assert "which bills would add again" in str(warning)
-    assert "evcc.local" not in str(warning)

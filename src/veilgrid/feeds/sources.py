@@ -21,10 +21,9 @@ from veilgrid.community.daily.sources import (
     InputsFile,
     Quantity,
     Source,
-    check_vat,
 )
 from veilgrid.config import load
-from veilgrid.errors import ConfigError, Finding, InputError, VeilgridError
+from veilgrid.errors import ConfigError, Finding, VeilgridError
 from veilgrid.feeds.day_tables import scenario_on, states_price_unit
 from veilgrid.feeds.http_client import ErrorResponse, fetch, read_secret_file, tls_context
 from veilgrid.feeds.openadr import LIMIT_TYPES, SUBSCRIPTION_TYPES, Ven, event_rates
@@ -69,17 +68,6 @@ def read_inputs_file(path: Path) -> InputsFile:
         return load(path.read_text(encoding="utf-8"), InputsFile, str(path))
     except (OSError, UnicodeDecodeError) as error:
         raise ConfigError([Finding(str(path), f"cannot be read ({error})")]) from None
-
-
-def undeclared_vat(path: Path, vat_percent: float) -> tuple[Finding, ...]:
-    """Return a warning for each source in ``inputs.toml`` whose VAT a bill may have added again."""
-    try:
-        check_vat(read_inputs_file(path), vat_percent)
-    except ConfigError:  # Every reading reports that.
-        return ()
-    except InputError as error:
-        return tuple(error.findings)
-    return ()
 
 
 def take_reading(

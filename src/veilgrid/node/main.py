@@ -17,11 +17,18 @@ from typing import Any, Final
 
 import msgspec
 
-from veilgrid.community.daily.messages import DailyInputs, Declaration, OperatorInputs, Reading
+from veilgrid.community.daily.messages import (
+    DailyInputs,
+    Declaration,
+    OperatorInputs,
+    Reading,
+    ReadingVat,
+)
 from veilgrid.community.daily.ports import PlanRequest, PlanResult
 from veilgrid.community.daily.public_parameters import make_declaration
-from veilgrid.community.daily.sources import Quantity, Source, net_of_vat
+from veilgrid.community.daily.sources import Quantity, Source
 from veilgrid.community.daily.store import membership_changes, run_deployment, settings_for_run
+from veilgrid.community.daily.vat import net_of_vat, reading_vat
 from veilgrid.community.gate_closure import PlanningRun
 from veilgrid.community.settings import INPUTS_FILE, Settings
 from veilgrid.errors import (
@@ -304,15 +311,23 @@ class Planner:
         return self.options.out or settings.deployment_path.parent / "plans"
 
     def fetch(
-        self, source: Source, quantity: Quantity, typical: ScenarioData, horizon: Horizon
+        self,
+        source: Source,
+        quantity: Quantity,
+        typical: ScenarioData,
+        horizon: Horizon,
+        vat_percent: float,
     ) -> Reading:
         """Read a public source as the charter names it, and any other as ``inputs.toml`` does."""
+        vat: ReadingVat | msgspec.UnsetType = msgspec.UNSET
         try:
             settings = self.read_settings()
             folder, notes = settings.deployment_path.parent, list[str]()
             if not source.is_public:
                 config = read_inputs_file(folder / INPUTS_FILE)
-                config, notes = net_of_vat(config, settings.deployment.vat_percent)
+                if quantity != "limit":
+                    vat = reading_vat(getattr(config, quantity), vat_percent)
+                config, notes = net_of_vat(config, vat_percent)
                 source = getattr(config, quantity)
         except VeilgridError as error:
             _log.error("%s", error)
@@ -329,7 +344,7 @@ class Planner:
             self._log_once(logging.WARNING, f"the {quantity} source has failed: {reading.problem}")
             problem = "the source has failed; the parties' own logs have the details"
             return Reading(problem=problem, wait_s=reading.wait_s)
-        return msgspec.structs.replace(reading, notes=(*notes, *reading.notes))
+        return msgspec.structs.replace(reading, notes=(*notes, *reading.notes), vat=vat)
 
     def declare(
         self, run: PlanningRun, inputs: OperatorInputs, typical: ScenarioData

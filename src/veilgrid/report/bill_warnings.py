@@ -59,11 +59,6 @@ _BY_LOCATION: Final = {
         "This bill is restored from a copy. Check whether it has been invoiced already, and "
         "upload any lost meter files again.",
     ),
-    "inputs.toml*": make_notice(
-        "warning_vat",
-        "The grid prices may include VAT, which this bill would add again. Check their source "
-        "before you issue invoices.",
-    ),
     "addresses.*": _ADDRESSES,
     "the table of addresses": _ADDRESSES,
     "members.*": _CONTRACTS,

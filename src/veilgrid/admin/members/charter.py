@@ -17,7 +17,7 @@ from veilgrid.admin.members.host import Host, Outcome
 from veilgrid.admin.members.membership import write_admission
 from veilgrid.admin.members.network import public_scenario, with_connection
 from veilgrid.admin.members.rules import with_parsed_values, with_values
-from veilgrid.community.daily.sources import QUANTITIES, InputsFile, charter_inputs
+from veilgrid.community.daily.sources import CHARTER_KEYS, QUANTITIES, InputsFile, charter_inputs
 from veilgrid.community.deployment_file import PUBLIC_PARAMETERS_FILE, PUBLIC_SCENARIO_FOLDER
 from veilgrid.community.log.records import (
     LOCAL_KEYS,
@@ -74,7 +74,7 @@ def with_rules(charter: Charter, values: Mapping[str, str]) -> Charter:
         for key in sources:
             source = getattr(config, key.partition(".")[0])
             is_private = "." in key and source.source and not source.is_public
-            if is_private and not key.endswith(".min_kw"):
+            if is_private and key.partition(".")[2] not in CHARTER_KEYS:
                 advice = (
                     f"the operator sets it in its own {INPUTS_FILE}; for a URL that everybody may "
                     "see and read, also give public=true in the same way"

@@ -15,7 +15,8 @@ from veilgrid.community.daily.charter_values import (
     amount_texts,
 )
 from veilgrid.community.daily.messages import Amounts
-from veilgrid.community.daily.sources import QUANTITIES, InputsFile, net_of_vat, vat_warnings
+from veilgrid.community.daily.sources import QUANTITIES, InputsFile
+from veilgrid.community.daily.vat import net_of_vat
 from veilgrid.community.deployment_file import (
     INPUTS_FILE,
     MEMBERS_FILE,
@@ -85,9 +86,12 @@ def read_sources(deployment: DeploymentFile, files: Mapping[str, bytes]) -> Sour
     """Return the sources of prices and limits, or raise an `InputError`."""
     text = files.get(INPUTS_FILE, b"").decode(errors="replace")
     config, warnings = net_of_vat(load(text, InputsFile, INPUTS_FILE), deployment.vat_percent)
-    warnings += vat_warnings(config, deployment.vat_percent)
-    for quantity in QUANTITIES:  # The list of well-known services changes between releases.
+    for quantity in QUANTITIES:
         source = getattr(config, quantity)
+        if (source.logged_vat_percent is None) == bool(source.logged_vat_until):
+            problem = "has only one of logged_vat_percent and logged_vat_until"
+            raise InputError([Finding(f"{INPUTS_FILE}, [{quantity}]", problem, "give both")])
+        # The list of well-known services changes between releases.
         config = replace(config, **{quantity: replace(source, public=source.is_public)})
     return Sources(config, tuple(warnings))
 

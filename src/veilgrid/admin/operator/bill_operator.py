@@ -7,7 +7,7 @@ import contextlib
 import dataclasses
 import logging
 import math
-from datetime import datetime, timedelta
+from datetime import date, datetime, timedelta
 from pathlib import Path
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
@@ -31,16 +31,16 @@ from veilgrid.community.billing.bills import (
     PeriodRecord,
     last_totals,
 )
-from veilgrid.community.billing.periods import Period, make_bill_job
+from veilgrid.community.billing.net_prices import VatRemoval
+from veilgrid.community.billing.periods import Period, make_bill_job, recent_periods
 from veilgrid.community.billing.slots import SlotState, is_group_large_enough
 from veilgrid.community.billing.supplied import supplied_series
 from veilgrid.community.deployment_file import METER_FILES_FOLDER
 from veilgrid.community.log.records import is_run_by_operator
 from veilgrid.community.process import Context
-from veilgrid.community.settings import INPUTS_FILE, parties_needed
+from veilgrid.community.settings import parties_needed
 from veilgrid.community.state import BILLING_STATUS, BILLS_COLLECTED, PERIOD_RECORDS, StateError
 from veilgrid.errors import InputError, VeilgridError
-from veilgrid.feeds.sources import undeclared_vat
 from veilgrid.i18n.notices import Notice, make_notice
 from veilgrid.machine import Effect
 from veilgrid.tables.reader import Diagnostics, format_names
@@ -76,6 +76,7 @@ class OperatorBilling(BillingClient):
             self.wake_at(now_s + self.patience_s)
         self._substation.refresh()
         effects = super()._advance(periods, now_s)
+        self.status.set_warning("vat", self._coming_hold(now_s))
         statuses = {period.label: self._status_of(period, states) for period, states in periods}
         for label in self._statuses.keys() - statuses.keys():
             self.status.set_failure(f"billing_{label}", "")
@@ -85,6 +86,22 @@ class OperatorBilling(BillingClient):
                 self.context.state.save(BILLING_STATUS, statuses)
                 self._statuses = statuses
         return effects
+
+    def _coming_hold(self, now_s: float) -> str:
+        """Return why a bill that is not due yet will wait for a statement of VAT, if one will."""
+        log = self.context.log.state
+        tomorrow = date.fromisoformat(log.day_at(now_s)) + timedelta(1)
+        for period in recent_periods(log, tomorrow):
+            if now_s >= period.due_s(0):
+                continue
+            days = [str(day) for day in period.days() if day <= tomorrow]
+            try:
+                vat = VatRemoval(log, days[-1])
+                for day in days:
+                    vat.changes_day(day)
+            except VeilgridError as error:
+                return str(error)
+        return ""
 
     def _take_over_archive(self) -> bool:
         """Claim the archive once after a start; return whether that has succeeded.
@@ -177,9 +194,6 @@ class OperatorBilling(BillingClient):
             remarks = (*collected.note.warnings, *diagnostics.warnings, *bill.remarks)
             remarks += tuple(unconfirmed_feed_in(bill, collected.bill.supplied))
             remarks += tuple(substation_warnings(reconciliation))
-            settings = self.context.settings
-            inputs_path = settings.deployment_path.with_name(INPUTS_FILE)
-            remarks += undeclared_vat(inputs_path, settings.deployment.vat_percent)
             bill = dataclasses.replace(bill, reconciliation=reconciliation, remarks=remarks)
             self.archive.add(bill, collected.supplied_meters(), is_whole=True)
             for warning in remarks:
@@ -237,8 +251,9 @@ class OperatorBilling(BillingClient):
                     names=format_names(absent),
                 )
                 return _Progress("waiting", str(notice), (notice,))
-            if last is None:  # If this fails, it does for the parties too.
-                make_bill_job(self.context.log.state, self.directory, period)
+            if last is None or last.is_done:  # If this fails, it does for the parties too.
+                previous = None if last is None else last.job
+                make_bill_job(self.context.log.state, self.directory, period, previous)
             return _Progress("running")
         outlook = _outlook(period, due_s, is_correction=bool(states))
         if last is None:

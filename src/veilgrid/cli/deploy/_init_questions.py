@@ -22,7 +22,8 @@ from veilgrid.admin.folder_files import FIXED_TARIFF, inputs_text
 from veilgrid.billing.terms_input import parse_amount, parse_community_price
 from veilgrid.cli.console import escape_controls
 from veilgrid.community.daily.calendar import horizon_on
-from veilgrid.community.daily.sources import InputsFile, check_vat, net_of_vat
+from veilgrid.community.daily.sources import InputsFile
+from veilgrid.community.daily.vat import net_of_vat, unknown_vat
 from veilgrid.config import load
 from veilgrid.errors import Finding, InputError
 from veilgrid.feeds.sources import take_reading
@@ -125,13 +126,10 @@ def assumed_decisions(
 
 
 def unstated_vat(sources: str, vat_percent: float) -> list[Finding]:
-    """Return a warning if bills could add VAT to prices of ``inputs.toml`` that include it."""
-    try:
-        check_vat(load(sources, InputsFile, "--prices"), vat_percent)
-    except InputError as error:
-        advice = f"give --price-vat {vat_percent:g}, or 0 if they are net"
-        return [Finding("--prices", finding.problem, advice) for finding in error.findings]
-    return []
+    """Return a warning if the prices of ``inputs.toml`` would hold the bills."""
+    warnings = unknown_vat(load(sources, InputsFile, "--prices"), vat_percent)
+    advice = f"give --price-vat {vat_percent:g}, or 0 if the prices are net"
+    return [Finding("--prices", warning.problem, advice) for warning in warnings]
 
 
 def as_options(context: click.Context, answers: Mapping[str, Any]) -> str:

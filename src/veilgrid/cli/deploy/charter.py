@@ -4,6 +4,7 @@ The *charter* holds them, in the community's replicated log. A change is propose
 operator or of a party, needs the approval of three parties of four, and then reaches everybody.
 """
 
+import contextlib
 import json
 import time
 from collections.abc import Callable, Sequence
@@ -36,7 +37,9 @@ from veilgrid.admin.members.recovery import export_log, import_log
 from veilgrid.admin.terms import Terms, community_terms
 from veilgrid.cli.deploy._terms_text import terms_text
 from veilgrid.cli.warnings import print_warnings
-from veilgrid.community.daily.sources import OPERATOR_SOURCE, InputsFile, check_vat
+from veilgrid.community.daily.prices import PRICES
+from veilgrid.community.daily.sources import OPERATOR_SOURCE, InputsFile
+from veilgrid.community.daily.vat import unknown_vat
 from veilgrid.community.log.folder import log_id
 from veilgrid.community.log.records import LOCAL_KEYS, Charter, quorum
 from veilgrid.community.settings import INPUTS_FILE
@@ -425,16 +428,17 @@ def _propose(
 
 
 def _check_vat(host: Host, old: Charter, new: Charter) -> None:
-    """Warn if a new VAT or source could count VAT twice; only the operator has private sources."""
+    """Warn if a new VAT or source would hold the bills; only the operator has private sources."""
     sources, vat_percent = new.files[INPUTS_FILE], new.deployment.vat_percent
     if (old.files[INPUTS_FILE], old.deployment.vat_percent) == (sources, vat_percent):
         return
-    try:
-        check_vat(load(sources.decode(errors="replace"), InputsFile, INPUTS_FILE), vat_percent)
-        if host.main.me.role == "operator":
-            check_vat(read_inputs_file(host.folder / INPUTS_FILE), vat_percent)
-    except InputError as error:
-        print_warnings(error.findings)
+    config = load(sources.decode(errors="replace"), InputsFile, INPUTS_FILE)
+    if host.main.me.role == "operator":
+        with contextlib.suppress(InputError):  # Every reading reports an invalid file.
+            own = read_inputs_file(host.folder / INPUTS_FILE)
+            private = [name for name in PRICES if not getattr(own, name).is_public]
+            config = msgspec.structs.replace(config, **{n: getattr(own, n) for n in private})
+    print_warnings(unknown_vat(config, vat_percent))
 
 
 def _propose_successor(

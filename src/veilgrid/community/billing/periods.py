@@ -19,10 +19,12 @@ from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, Member
 from veilgrid.community.billing.bill_messages import SLOT_COUNT, Account, BillJob
 from veilgrid.community.billing.contracts import load_contracts, with_contracts
 from veilgrid.community.billing.member_details import with_member_details
+from veilgrid.community.billing.net_prices import VatRemoval
 from veilgrid.community.daily.billing_calendar import CORRECTION_DAYS, calendar_period
 from veilgrid.community.daily.billing_rules import billing_rules, billing_settings
 from veilgrid.community.daily.calendar import horizon_on, source_intervals
 from veilgrid.community.daily.charter_values import amount_texts, stored_values, values_on
+from veilgrid.community.daily.messages import Reading
 from veilgrid.community.daily.prices import PRICES, Series, day_terms, prices_of
 from veilgrid.community.deployment_file import MEMBERS_FILE, SHARES_FILE
 from veilgrid.community.directory import Directory, member_buses
@@ -152,7 +154,8 @@ def make_bill_job(
     Raises
     ------
     InputError
-        Prices are missing for more than a week, there is no member, or a table is invalid.
+        Prices are missing for more than a week or may include the VAT that the bill adds, there is
+        no member, or a table is invalid.
     """
     log = with_old_values(directory.installed, log)
     job = _with_final_prices(log, previous) if previous else _first_job(log, directory, period)
@@ -174,7 +177,8 @@ def make_bill_job(
 def _first_job(log: LogState, directory: Directory, period: Period) -> BillJob:
     where, diagnostics = f"billing period from {period.label}", Diagnostics()
     start = first_billed_day(log, directory, date.fromisoformat(log.today))
-    days = {day: _prices_of(log, directory, day) for day in period.days() if day >= start}
+    vat = VatRemoval(log, str(period.end - timedelta(1)))
+    days = {day: _prices_of(log, directory, day, vat) for day in period.days() if day >= start}
     if not days:
         raise InputError([Finding(where, "has no published prices", _MANUAL_BILLING_ADVICE)])
     first, last = days[min(days)].horizon, days[max(days)].horizon
@@ -223,7 +227,7 @@ def _first_job(log: LogState, directory: Directory, period: Period) -> BillJob:
     job = BillJob(terms=terms, accounts=accounts, allows_partial_files=is_partial)
     job = with_contracts(values, job, diagnostics)
     late = tuple(str(d) for d, own in days.items() if own.problem and str(d) >= log.founded_day)
-    return replace(job, estimated_days=late, warnings=tuple(diagnostics.warnings))
+    return replace(job, estimated_days=late, warnings=(*diagnostics.warnings, *vat.remarks()))
 
 
 def _by_name(accounts: Sequence[Account]) -> dict[str, Account]:
@@ -250,10 +254,10 @@ def _accounts_on(
     ]
 
 
-def _prices_of(log: LogState, directory: Directory, day: date) -> _Prices:
+def _prices_of(log: LogState, directory: Directory, day: date, vat: VatRemoval) -> _Prices:
     """Return a day's prices from the log; before that, those of its plan or of an earlier one."""
     if str(day) >= log.founded_day:
-        prices = _logged_prices(log, day)
+        prices = _logged_prices(log, day, vat)
         if (
             prices.problem != _ESTIMATED
             or day not in directory.days
@@ -265,7 +269,9 @@ def _prices_of(log: LogState, directory: Directory, day: date) -> _Prices:
         problem = f"has no published prices, and neither have the {MISSED_DAYS_MAX} days before it"
         raise InputError([Finding(str(day), problem, "bill its period with `veilgrid bill`")])
     inputs = directory.days[earlier].inputs
-    values = np.array([inputs.buy, inputs.sell])
+    planned = (Reading(values=own, notes=inputs.warnings) for own in (inputs.buy, inputs.sell))
+    pairs = zip(PRICES, planned, strict=True)
+    values = np.array([vat.net_reading(str(earlier), *pair).values for pair in pairs])
     if earlier == day:
         return _Prices(inputs.horizon, values, _ESTIMATED * any(inputs.estimated.values()))
     horizon = horizon_on(inputs.horizon, str(day), log.charter_on(str(day)).deployment.zone)
@@ -273,13 +279,13 @@ def _prices_of(log: LogState, directory: Directory, day: date) -> _Prices:
     return _Prices(horizon, values[:, source_intervals(inputs.horizon, horizon)], problem)
 
 
-def _logged_prices(log: LogState, day: date) -> _Prices:
-    series = _plausible_prices(log, str(day))
+def _logged_prices(log: LogState, day: date, vat: VatRemoval) -> _Prices:
+    series = _plausible_prices(log, str(day), vat)
     problem = "; ".join(dict.fromkeys(warning for own in series for warning in own.warnings))
     return _Prices(day_terms(log, str(day)).horizon, np.array([s.values for s in series]), problem)
 
 
-def _plausible_prices(log: LogState, day: str) -> list[Series]:
+def _plausible_prices(log: LogState, day: str, vat: VatRemoval) -> list[Series]:
     """Return a day's buying and selling prices, with typical ones in place of absurd ones.
 
     The log's prices cannot be changed, and an absurd one would overflow every attempt at the bill.
@@ -289,7 +295,9 @@ def _plausible_prices(log: LogState, day: str) -> list[Series]:
     typical = np.array([terms.typical.buy, terms.typical.sell])[:, intervals]
     limit = _PRICE_FACTOR_MAX * max(np.abs(typical).max(), 1e3)
     for quantity, fallback in zip(PRICES, typical, strict=True):
-        values, estimated, _ = prices_of(log, PlanningRun(0.0, day), quantity)
+        values, estimated, _ = prices_of(
+            log, PlanningRun(0.0, day), quantity, convert=vat.net_reading
+        )
         absurd = np.flatnonzero(is_absurd := np.abs(values) > limit).tolist()
         warning = (
             f"has {len(absurd)} {quantity} price(s) beyond {limit / 1e3:g} per kWh, "
@@ -302,21 +310,31 @@ def _plausible_prices(log: LogState, day: str) -> list[Series]:
 
 
 def _with_final_prices(log: LogState, job: BillJob) -> BillJob:
-    """Replace the estimated prices of some terms by those that the log has decided since."""
+    """Replace the estimated prices of some terms by those that the log has decided since.
+
+    If the bill adds VAT, all days are looked at: an earlier release may have left VAT in them.
+    """
     buy, sell, final = list(job.terms.buy), list(job.terms.sell), []
-    for day in job.estimated_days:
+    days = [str(day) for day in day_horizons(job.terms.horizon)]
+    vat = VatRemoval(log, days[-1])
+    for day in days:
+        is_estimated = day in job.estimated_days
+        if not is_estimated and not vat.changes_day(day):
+            continue
         start = interval_at(job.terms.horizon, day_terms(log, day).horizon)
-        series = _plausible_prices(log, day)
+        series = _plausible_prices(log, day, vat)
         known = _per_kwh(np.array([own.values for own in series]))
         for prices, values, own in zip((buy, sell), known, series, strict=True):
             for interval in set(range(len(values))).difference(own.estimated):
                 prices[start + interval] = values[interval]
-        final += [] if any(own.estimated for own in series) else [day]
+        if is_estimated and not any(own.estimated for own in series):
+            final.append(day)
+    kept = [warning for warning in job.warnings if warning.where not in final]
     return replace(
         job,
         terms=replace(job.terms, buy=tuple(buy), sell=tuple(sell)),
         estimated_days=tuple(day for day in job.estimated_days if day not in final),
-        warnings=tuple(warning for warning in job.warnings if warning.where not in final),
+        warnings=(*kept, *(remark for remark in vat.remarks() if remark not in kept)),
     )
 
 

@@ -14,7 +14,7 @@ files, ``turn`` is the ID of the run and ``directory`` the text of the membershi
 import hashlib
 import json
 import math
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
@@ -65,6 +65,24 @@ class OperatorInputs(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
     amounts: Amounts | None = None
 
 
+class ReadingVat(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The VAT in the prices of a reading.
+
+    Attributes
+    ----------
+    percent
+        The VAT that they still include; None if that is unknown.
+    surcharge_per_kwh
+        The part of each price that is net of VAT in any case. It is stated only where VAT matters.
+    was_removed
+        Whether the source gives prices with VAT, which has been removed from these.
+    """
+
+    percent: Annotated[float, msgspec.Meta(ge=0.0, le=100.0)] | None
+    surcharge_per_kwh: Annotated[float, msgspec.Meta(ge=-1e6, le=1e6)] = 0.0
+    was_removed: bool = False
+
+
 class Reading(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The values that a source gives for one day.
 
@@ -76,12 +94,15 @@ class Reading(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
         The reason for the gaps, and other warnings. Every member sees them.
     wait_s
         The pause for which the source has asked.
+    vat
+        For the prices of a source that only the operator can read. Otherwise it is not encoded.
     """
 
     values: tuple[float | None, ...] = ()
     problem: str = ""
     notes: tuple[str, ...] = ()
     wait_s: float = 0.0
+    vat: ReadingVat | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def is_complete(self) -> bool:

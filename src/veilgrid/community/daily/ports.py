@@ -58,9 +58,17 @@ class PlanningPorts(Protocol):
     """The input and output of daily planning."""
 
     def fetch(
-        self, source: Source, quantity: Quantity, typical: ScenarioData, horizon: Horizon
+        self,
+        source: Source,
+        quantity: Quantity,
+        typical: ScenarioData,
+        horizon: Horizon,
+        vat_percent: float,
     ) -> Reading:
-        """Read a source of the charter. Only the operator is asked for one that is not public."""
+        """Read a source of the charter. Only the operator is asked for one that is not public.
+
+        ``vat_percent`` is the rate that the charter sets for that day.
+        """
 
     def declare(
         self, run: PlanningRun, inputs: OperatorInputs, typical: ScenarioData

@@ -8,7 +8,7 @@ Queries with ``at`` ignore what the log has decided after that position.
 
 import math
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 from typing import Final, NamedTuple
 
@@ -36,6 +36,9 @@ _PRICE_MIN, _PRICE_MAX = 1e-6, 1e9
 _PRICE_RATIO_MAX: Final = 50.0
 _TEXT_MAX: Final = 500
 _CONTROL: Final = re.compile(r"[\x00-\x1f\x7f-\x9f]")
+
+Conversion = Callable[[str, Quantity, Reading], Reading]
+"""Returns what is used in place of the logged reading of a day and a quantity."""
 
 
 class DayTerms(NamedTuple):
@@ -114,7 +117,7 @@ def decode_reading(data: bytes | None, quantity: Quantity, horizon: Horizon) -> 
         return Reading(problem="the source's values are malformed")
     values = tuple(0.0 if value and abs(value) < _PRICE_MIN else value for value in reading.values)
     problem, *notes = map(_printable, (reading.problem, *reading.notes[:4]))
-    return Reading(values=values, problem=problem, notes=tuple(notes))
+    return Reading(values=values, problem=problem, notes=tuple(notes), vat=reading.vat)
 
 
 def _printable(text: str) -> str:
@@ -122,38 +125,55 @@ def _printable(text: str) -> str:
     return " ".join(_CONTROL.sub(" ", text).split())[:_TEXT_MAX]
 
 
-def known_prices(
+def logged_readings(
     state: LogState, day: str, quantity: Quantity, at: int | None = None
-) -> tuple[Floats, Reading | None]:
-    """Return a day's prices with NaN for gaps, and the last reading that has contributed.
+) -> Iterator[Reading]:
+    """Yield the readings of a day's prices in the order in which the log has decided them."""
+    topics = [reading_topic(run, quantity) for run in runs_of(state, day)]
+    decided = [t for t in (*topics, price_topic(day, quantity)) if t.key in state.decisions]
+    for topic in sorted(decided, key=lambda topic: state.decisions[topic.key].position):
+        horizon = day_terms(state, day).horizon
+        if (reading := decode_reading(state.decided(topic, at), quantity, horizon)) is not None:
+            yield reading
+
+
+def combine_readings(readings: Iterable[Reading], horizon: Horizon) -> Floats:
+    """Return the prices of a day's readings, with NaN for gaps.
 
     Feeds drop the hours that have passed, so the readings of all runs of the day are combined. A
     later one only fills gaps: nobody may change a price for which members have planned.
     """
-    horizon = day_terms(state, day).horizon
-    values, last = np.full(horizon.interval_count, np.nan), None
-    topics = [reading_topic(run, quantity) for run in runs_of(state, day)]
-    decided = [t for t in (*topics, price_topic(day, quantity)) if t.key in state.decisions]
-    for topic in sorted(decided, key=lambda topic: state.decisions[topic.key].position):
-        if (reading := decode_reading(state.decided(topic, at), quantity, horizon)) is not None:
-            new, last = np.array(reading.values or values, dtype=float), reading
-            values = np.where(np.isnan(values), new, values)
-    return values, last
+    values = np.full(horizon.interval_count, np.nan)
+    for reading in readings:
+        new = np.array(reading.values or values, dtype=float)
+        values = np.where(np.isnan(values), new, values)
+    return values
+
+
+def _unchanged(_day: str, _quantity: Quantity, reading: Reading) -> Reading:
+    return reading
 
 
 def prices_of(
-    state: LogState, run: PlanningRun, quantity: Quantity, at: int | None = None
+    state: LogState,
+    run: PlanningRun,
+    quantity: Quantity,
+    at: int | None = None,
+    convert: Conversion = _unchanged,
 ) -> Series:
     """Return the prices of a run's day; gaps are estimated, and named in a warning."""
     terms = day_terms(state, run.day)
     source, typical = terms.source(quantity), _typical_prices(terms, quantity)
     if source.fixed and not source.source:
         return Series(typical)
-    values, reading = known_prices(state, run.day, quantity, at)
+    logged = logged_readings(state, run.day, quantity, at)
+    readings = [convert(run.day, quantity, reading) for reading in logged]
+    values = combine_readings(readings, terms.horizon)
+    reading = readings[-1] if readings else None
     warnings, gaps = list(reading.notes if reading else ()), np.isnan(values)
     if gaps.any():
         estimate, origin = next(
-            _earlier_prices(state, run.day, quantity, at), (typical, "the typical day")
+            _earlier_prices(state, run.day, quantity, at, convert), (typical, "the typical day")
         )
         values = np.where(gaps, estimate, values)
         warnings.append(
@@ -220,7 +240,7 @@ def _typical_prices(terms: DayTerms, quantity: Quantity) -> Floats:
 
 
 def _earlier_prices(
-    state: LogState, day: str, quantity: Quantity, at: int | None
+    state: LogState, day: str, quantity: Quantity, at: int | None, convert: Conversion
 ) -> Iterator[tuple[Floats, str]]:
     """Yield the complete earlier days at the same clock times, latest first, with their dates."""
     for earlier in (add_days(day, -back) for back in range(1, _ESTIMATE_DAYS)):
@@ -229,7 +249,7 @@ def _earlier_prices(
             reading = decode_reading(data, quantity, horizon)
             if reading is not None and reading.is_complete:
                 index = source_intervals(horizon, day_terms(state, day).horizon)
-                yield np.array(reading.values)[index], earlier
+                yield np.array(convert(earlier, quantity, reading).values)[index], earlier
 
 
 def _reason(source: Source, reading: Reading | None) -> str:

@@ -17,9 +17,10 @@ from veilgrid.community.daily.ports import PlanningJob, PlanningPorts
 from veilgrid.community.daily.prices import (
     PRICES,
     carried_limit,
+    combine_readings,
     day_terms,
     decode_reading,
-    known_prices,
+    logged_readings,
     price_topic,
     reading_topic,
 )
@@ -153,17 +154,23 @@ class SourceReporter:
             fetch.asks_second = is_disputed and has_second and not fetch.asks_second
             fetch.is_running = True
             source = source.second if fetch.asks_second else source
-            arguments = source, quantity, terms.typical, terms.horizon
+            vat_percent = state.charter_on(day).deployment.vat_percent
+            arguments = source, quantity, terms.typical, terms.horizon, vat_percent
             effects.append(Compute(PlanningJob("fetch", topic.key), self._ports.fetch, arguments))
         return reading
 
     def _decode(self, data: bytes | None, day: str, quantity: Quantity) -> Reading | None:
-        """Return a reading in which the prices that the log has decided take precedence."""
+        """Return a reading in which the prices that the log has decided take precedence.
+
+        A reading has one statement of its VAT, so it takes over no prices that have another.
+        """
         state = self._log.state
-        reading = decode_reading(data, quantity, day_terms(state, day).horizon)
+        horizon = day_terms(state, day).horizon
+        reading = decode_reading(data, quantity, horizon)
         if reading is None or not reading.values or quantity == "limit":
             return reading
-        known = known_prices(state, day, quantity)[0].tolist()
+        alike = [old for old in logged_readings(state, day, quantity) if old.vat == reading.vat]
+        known = combine_readings(alike, horizon).tolist()
         values = tuple(
             new if math.isnan(old) else old for new, old in zip(reading.values, known, strict=True)
         )

@@ -1,25 +1,22 @@
 """The sources of each day's prices and network limit, as ``inputs.toml`` names them."""
 
-import re
 from typing import Annotated, Final, Literal
 
 import msgspec
 
 from veilgrid.community.daily.messages import toml_text
-from veilgrid.errors import Finding, InputError
 
 Quantity = Literal["buy", "sell", "limit"]
 QUANTITIES: Final[tuple[Quantity, ...]] = ("buy", "sell", "limit")
 OPERATOR_SOURCE: Final = "operator"
 """Stands in the charter for a source that only the operator can read."""
+CHARTER_KEYS: Final = ("min_kw", "logged_vat_percent", "logged_vat_until")
+"""The keys that the charter holds for such a source too."""
 URL_SCHEMES: Final = ("http://", "https://")
 _PUBLIC_HOSTS: Final = (
     *("api.awattar.at", "api.awattar.de", "api.energy-charts.info"),
     *("api.octopus.energy", "api.energidataservice.dk"),
 )
-_NORD_POOL_SENSOR: Final = re.compile(r"sensor\.nordpool_\w+?_[a-z]{3}_\d_\d+_0(\d+)")
-"""The custom Nord Pool integration ends a sensor's name with its VAT, such as 025 for 0.25."""
-_NET_NORD_POOL_SENSOR: Final = re.compile(r"sensor\.nordpool_\w+?_[a-z]{3}_\d_\d+_0$")
 TIBBER_ACTION: Final = "/api/services/tibber/get_prices"
 _RETAIL_PATHS: Final = ("/api/tariff/", "/api/states/", TIBBER_ACTION)
 """The paths of evcc and Home Assistant whose prices may include fees and VAT without saying so."""
@@ -44,6 +41,9 @@ class Source(
         Each value is multiplied by the factor, and the surcharge is then added to prices.
     includes_vat_percent
         The VAT that the source's prices include. It is removed if bills add VAT.
+    logged_vat_percent, logged_vat_until
+        The VAT in the prices that were read without such a statement, and the last day of those
+        prices, as in "2026-11-10". They release a bill that is held, and are always in the charter.
     second_source
         The URL of a known public service with the same market price, which fills the gaps.
     eur_rate
@@ -87,6 +87,8 @@ class Source(
     public: bool | None = None
     min_kw: float = 0.0
     includes_vat_percent: Annotated[float, msgspec.Meta(ge=0.0, le=100.0)] | None = None
+    logged_vat_percent: Annotated[float, msgspec.Meta(ge=0.0, le=30.0)] | None = None
+    logged_vat_until: Annotated[str, msgspec.Meta(pattern=r"^(\d{4}-\d\d-\d\d)?$")] = ""
     second_source: str = ""
     eur_rate: Annotated[float, msgspec.Meta(gt=0.0)] | None = None
 
@@ -141,83 +143,10 @@ class InputsFile(msgspec.Struct, frozen=True, kw_only=True):
 
 def charter_inputs(config: InputsFile) -> bytes:
     """Return ``inputs.toml`` for the charter, without the operator's addresses or logins."""
-    private = {
-        name: Source(source=OPERATOR_SOURCE, public=False, min_kw=source.min_kw)
-        for name in QUANTITIES
-        if (source := getattr(config, name)).source and not source.is_public
-    }
+    private = {}
+    for name in QUANTITIES:
+        source: Source = getattr(config, name)
+        if source.source and not source.is_public:
+            kept = {key: getattr(source, key) for key in CHARTER_KEYS}
+            private[name] = Source(source=OPERATOR_SOURCE, public=False, **kept)
     return toml_text(msgspec.structs.replace(config, requests=None, **private)).encode()
-
-
-def vat_warnings(config: InputsFile, vat_percent: float) -> list[str]:
-    """Return a warning if the factor of the purchase price equals the VAT that bills add."""
-    if vat_percent <= 0.0 or abs(config.buy.factor - 1.0 - vat_percent / 100.0) > 1e-6:
-        return []
-    return [
-        f"the factor {config.buy.factor:g} of the buy prices looks like VAT, which bills add again "
-        f"(vat_percent = {vat_percent:g}); the operator's inputs.toml must give prices net of VAT"
-    ]
-
-
-def check_vat(config: InputsFile, vat_percent: float) -> None:
-    """Reject new settings under which bills could add VAT to prices that include it.
-
-    Raises
-    ------
-    InputError
-        A source of retail prices does not state its VAT, or a factor looks like VAT.
-    """
-    errors = []
-    for name in ("buy", "sell") if vat_percent > 0.0 else ():
-        source: Source = getattr(config, name)
-        where, url = f"inputs.toml, [{name}]", source.source
-        is_named = _NORD_POOL_SENSOR.search(url) and source.factor == 1.0
-        is_known = is_named or _NET_NORD_POOL_SENSOR.search(url)
-        if source.includes_vat_percent is not None:
-            continue
-        if abs(source.factor - 1.0 - vat_percent / 100.0) <= 1e-6:
-            problem = f"has the factor {source.factor:g}, which looks like the VAT that bills add"
-            advice = "remove it, or confirm with includes_vat_percent = 0 that it is a markup"
-            errors.append(Finding(where, problem, advice))
-        elif source.may_be_retail and not is_known:
-            problem = "may give prices with VAT, which bills would add again"
-            advice = f"state includes_vat_percent = {vat_percent:g}, or 0 if they are net"
-            errors.append(Finding(where, problem, advice))
-    if errors:
-        raise InputError(errors)
-
-
-def net_of_vat(config: InputsFile, vat_percent: float) -> tuple[InputsFile, list[str]]:
-    """Remove the VAT that a source is known to include, if bills add VAT, and report that.
-
-    Unless it states its VAT, a source with a ``factor`` is left as it is, because the factor may
-    remove the VAT already. All hosts derive the warnings about a public source from the charter
-    and must agree on them, so only a private source gets the warning that its VAT is unknown.
-    """
-    warnings = []
-    for name in ("buy", "sell"):
-        source: Source = getattr(config, name)
-        sensor = _NORD_POOL_SENSOR.search(source.source)
-        may_be_gross = vat_percent > 0.0 and source.factor == 1.0
-        if source.includes_vat_percent is not None:
-            divisor = 1.0 + source.includes_vat_percent / 100.0 if vat_percent > 0.0 else 1.0
-            net = msgspec.structs.replace(source, factor=source.factor / divisor)
-            config = msgspec.structs.replace(config, **{name: net})
-        elif sensor and may_be_gross:
-            rate = float(f"0.{sensor[1]}")
-            net = msgspec.structs.replace(source, factor=1.0 / (1.0 + rate))
-            config = msgspec.structs.replace(config, **{name: net})
-            warnings.append(
-                f"the Nord Pool sensor of the {name} prices includes {100 * rate:g} % VAT, which "
-                f"is removed; confirm this with factor = {net.factor:.6f} in inputs.toml"
-            )
-        elif _NET_NORD_POOL_SENSOR.search(source.source):
-            continue
-        elif vat_percent > 0.0 and source.factor >= 1.0 and source.may_be_retail:
-            if source.is_public:
-                continue
-            warnings.append(
-                f"the {name} prices may include VAT, which bills would add again; state "
-                f"includes_vat_percent = {vat_percent:g}, or 0 if they are net, in inputs.toml"
-            )
-    return config, warnings

@@ -1,0 +1,275 @@
+"""VAT counts once, from the response of a price source to a member's statement."""
+
+import json
+import re
+from collections.abc import Iterable
+from datetime import date, timedelta
+
+import msgspec
+import numpy as np
+import pytest
+from msgspec.structs import replace
+
+from tests.support.billing_service import PARTIES, SLOT_S, BillingService, buying_prices, horizon_of
+from tests.support.community import OPTIONS
+from veilgrid.admin.members.charter import checked_change, with_rules
+from veilgrid.community.billing import net_prices
+from veilgrid.community.daily.messages import Reading
+from veilgrid.community.daily.prices import day_terms, inputs_topic, price_topic, prices_of
+from veilgrid.community.daily.reporter import SourceReporter
+from veilgrid.community.daily.schedule import Alarm
+from veilgrid.community.daily.sources import InputsFile, Source
+from veilgrid.community.daily.vat import net_of_vat, reading_vat, unknown_vat
+from veilgrid.community.gate_closure import PlanningRun
+from veilgrid.community.log.records import Close, Report, Tick
+from veilgrid.errors import InputError
+from veilgrid.feeds import sources
+from veilgrid.node.health import StatusRegistry
+from veilgrid.node.main import Planner
+
+DAY, NEXT = date(2026, 10, 20), date(2026, 10, 21)
+MEMBERS, SURCHARGE = ["anna", "ben", "cara"], 0.05
+EVCC = f'[buy]\nsource = "http://evcc.test/api/tariff/grid"\nsurcharge_per_kwh = {SURCHARGE}\n'
+STATED = "includes_vat_percent = 20\n"
+NET = buying_prices(DAY) + SURCHARGE
+GROSS = 1.2 * buying_prices(DAY) + SURCHARGE
+
+
+@pytest.fixture(scope="module")
+def folders(tmp_path_factory: pytest.TempPathFactory) -> BillingService:
+    rules = {"billing_period": "day", "billing_wait_hours": 0, "vat_percent": 20}
+    return BillingService.create(tmp_path_factory.mktemp("vat"), MEMBERS, **rules)
+
+
+@pytest.fixture
+def street(folders: BillingService, tmp_path, monkeypatch) -> BillingService:
+    """Return a community that is not founded yet. Every source has the day's prices with 20 %."""
+    times = [time.isoformat() for time in horizon_of(DAY).local_times()]
+    ends = [*times[1:], horizon_of(NEXT).start]
+    prices = zip(times, ends, 1.2 * buying_prices(DAY), strict=True)
+    rates = [{"start": start, "end": end, "value": value} for start, end, value in prices]
+    monkeypatch.setattr(sources, "fetch", lambda *_, **__: json.dumps({"rates": rates}).encode())
+    return folders.copy_to(tmp_path / "street")
+
+
+def found(street: BillingService, inputs: str, first_day: date = DAY) -> None:
+    (street.dso / "inputs.toml").write_text(inputs)
+    street.found(first_day)
+
+
+def close_gate(street: BillingService, day: date) -> None:
+    """Have the operator and the parties read the source, and report it to the log."""
+    street.now_s = max(street.now_s, horizon_of(day).local_time(-10).timestamp())
+    for node in ("operator", *PARTIES):
+        settings = street.settings(node)
+        planner = Planner(lambda own=settings: own, OPTIONS, StatusRegistry(node, "party"))
+        reporter = SourceReporter(settings.me, street.log.port(node), planner)
+        arguments = PlanningRun(0.0, str(day)), 0.0, Alarm(street.now_s)
+        for job in reporter.report_run(*arguments):
+            reporter.on_fetched(job.job.key, job.kernel(*job.arguments), street.now_s)
+        reporter.report_run(*arguments)
+    for party in PARTIES:
+        street.log.execute(party, Close(inputs_topic(arguments[0])))
+
+
+def report_as_earlier_release(street: BillingService, prices: Iterable[float], *notes: str) -> None:
+    reading = {"values": [1e3 * float(price) for price in prices], "notes": notes}
+    report = Report(price_topic(str(DAY), "buy"), msgspec.msgpack.encode(reading))
+    for party in PARTIES[:2]:
+        assert street.log.execute(party, report) is None
+
+
+def run_first_slot(street: BillingService) -> None:
+    for name in MEMBERS:
+        street.write_readings(name, DAY, np.ones(24))
+    street.start(*street.nodes())
+    street.run_slot(DAY, 0)
+
+
+def approve_advice(street: BillingService, message: str) -> None:
+    """Do what an error says: edit the operator's file if it asks for that, and run its command."""
+    if "in the operator's inputs.toml" in message:
+        (street.dso / "inputs.toml").write_text(EVCC + STATED)
+    arguments = re.search(r"`veilgrid charter set DIR (.+?)`", message)[1].split()
+    state = street.log.state
+    charter = with_rules(state.charters[-1].charter, dict(pair.split("=") for pair in arguments))
+    street.log.approve(checked_change(state, charter, ""))
+
+
+def follow_advice(street: BillingService, message: str) -> None:
+    """Approve what an error asks for, and wait until that charter starts."""
+    approve_advice(street, message)
+    street.set_clock(date.fromisoformat(street.log.state.charters[-1].start_day), 1)
+    street.log.execute(PARTIES[0], Tick())
+
+
+def held_reason(street: BillingService, day: date = DAY) -> str:
+    with pytest.raises(InputError) as error:
+        street.job(day)
+    return str(error.value)
+
+
+def test_a_bill_is_held_until_the_vat_of_its_prices_is_stated(street):
+    street.set_rules(notice_days=2)
+    found(street, EVCC)
+    close_gate(street, DAY)
+    planned = prices_of(street.log.state, PlanningRun(0.0, str(DAY)), "buy")
+    assert (planned.estimated, planned.values / 1e3) == ((), pytest.approx(GROSS))
+    street.start("operator")
+    street.run(1)
+    assert "may include VAT" in street.status("operator").warnings["vat"]
+    run_first_slot(street)
+    status = street.statuses()[str(DAY)]
+    assert (status.state, street.slots(DAY), street.bills(DAY, "anna")) == ("failed", [], [])
+    assert all("would add again" in street.status(party).failures["bills"] for party in PARTIES)
+    assert "evcc.test" not in status.detail
+
+    approve_advice(street, status.detail)
+    assert "from 2026-10-23 on" in held_reason(street)
+    street.set_clock(DAY + timedelta(3), 1)
+    street.run(SLOT_S)
+    (bill,) = street.bills(DAY, "anna")
+    assert bill.terms.buy == pytest.approx(NET)
+    assert bill.statements[0].total_cents == pytest.approx(120 * NET.sum(), abs=1)
+    assert "included 20 % VAT on 1 day(s)" in str(street.bills(DAY)[0].remarks)
+    assert "bills" not in street.status(PARTIES[0]).failures
+
+
+def test_a_public_source_is_settled_by_one_change(street):
+    found(street, EVCC + "public = true\n")
+    close_gate(street, DAY)
+    follow_advice(street, held_reason(street))
+    assert street.job(DAY).terms.buy == pytest.approx(NET)
+    assert street.log.state.decided(price_topic(str(DAY), "buy")).count(b"vat") == 0
+    assert day_terms(street.log.state, str(NEXT)).sources.buy.includes_vat_percent == 20
+
+
+def test_a_statement_in_the_charter_covers_no_later_day(street):
+    found(street, EVCC + 'logged_vat_percent = 0\nlogged_vat_until = "2026-10-19"\n')
+    close_gate(street, DAY)
+    assert "may include VAT" in held_reason(street)
+
+
+def test_an_estimate_from_a_day_with_vat_is_made_net_too(street):
+    found(street, EVCC)
+    close_gate(street, DAY)
+    follow_advice(street, held_reason(street, NEXT))
+    assert street.job(NEXT).terms.buy == pytest.approx(NET)
+
+
+@pytest.mark.parametrize(
+    ("keys", "vat_percent", "prices"),
+    [(STATED, 20, NET), ("factor = 0.8333333\n", 20, NET), ("", 0, GROSS), (STATED, 0, GROSS)],
+)
+def test_a_community_that_states_or_adds_no_vat_is_not_held(street, keys, vat_percent, prices):
+    street.set_rules(vat_percent=vat_percent)
+    found(street, EVCC + keys)
+    close_gate(street, DAY)
+    assert street.job(DAY).terms.buy == pytest.approx(prices)
+
+
+def test_a_private_source_follows_the_vat_of_the_charter(street):
+    street.set_rules(vat_percent=0)
+    found(street, EVCC + STATED, DAY - timedelta(1))
+    street.set_clock(DAY - timedelta(1), 12)
+    street.change(vat_percent=20)
+    close_gate(street, DAY)
+    planned = prices_of(street.log.state, PlanningRun(0.0, str(DAY)), "buy")
+    assert planned.values / 1e3 == pytest.approx(NET)
+    assert street.job(DAY).terms.buy == pytest.approx(NET)
+
+
+@pytest.mark.parametrize("keys", ["", STATED])
+def test_the_vat_of_single_members_counts_once_too(street, keys):
+    street.set_rules(vat_percent=0)
+    (street.dso / "members.csv").write_text("member,vat\nhome-1,20 %\n")
+    found(street, EVCC + keys)
+    close_gate(street, DAY)
+    if not keys:
+        follow_advice(street, held_reason(street).replace("PERCENT", "20"))
+    assert street.job(DAY).terms.buy == pytest.approx(NET)
+
+
+@pytest.mark.parametrize("keys", ["", STATED])
+def test_prices_of_an_earlier_release_are_judged_by_the_next_reading(street, keys):
+    found(street, EVCC + keys)
+    report_as_earlier_release(street, GROSS)
+    assert "until the next gate closure" in held_reason(street)
+    close_gate(street, NEXT)
+    follow_advice(street, held_reason(street))
+    assert street.job(DAY).terms.buy == pytest.approx(NET)
+
+
+@pytest.mark.parametrize(
+    ("url", "note"),
+    [
+        ("https://web-api.tp.entsoe.eu/api", ""),
+        (
+            "http://ha.test/api/states/sensor.nordpool_kwh_at_eur_3_10_02",
+            "the Nord Pool sensor of the buy prices includes 20 % VAT, which is removed",
+        ),
+    ],
+)
+def test_net_prices_of_an_earlier_release_stay_as_they_are(street, url, note):
+    found(street, f'[buy]\nsource = "{url}"\n')
+    report_as_earlier_release(street, NET, note)
+    close_gate(street, NEXT)
+    assert street.job(DAY).terms.buy == pytest.approx(NET)
+
+
+def test_a_correction_refunds_the_vat_that_an_earlier_release_has_added_again(street, monkeypatch):
+    found(street, EVCC)
+    close_gate(street, DAY)
+    street.bill_monthly_after(DAY)
+    with monkeypatch.context() as earlier:
+        earlier.setattr(net_prices.VatRemoval, "net_reading", lambda *arguments: arguments[-1])
+        run_first_slot(street)
+    street.run_slot(DAY, 1)
+    follow_advice(street, street.statuses()[str(DAY)].detail)
+    street.run(SLOT_S)
+    totals = [bill.statements[0].total_cents for bill in street.bills(DAY, "anna")]
+    assert totals == pytest.approx([120 * GROSS.sum(), 120 * NET.sum()], abs=1)
+
+
+def test_a_reading_takes_over_no_prices_with_another_vat(street):
+    found(street, EVCC + STATED)
+    unknown = reading_vat(Source(source="http://evcc.test/api/tariff/grid"), 20.0)
+    partial = Reading(values=(1e3 * float(GROSS[0]), *[None] * 23), vat=unknown)
+    topic = replace(price_topic(str(DAY), "buy"), slot="partial buy")
+    for party in PARTIES[:2]:
+        street.log.execute(party, Report(topic, msgspec.msgpack.encode(partial)))
+    for node in ("operator", *PARTIES):
+        settings = street.settings(node)
+        planner = Planner(lambda own=settings: own, OPTIONS, StatusRegistry(node, "party"))
+        reporter = SourceReporter(settings.me, street.log.port(node), planner)
+        for job in reporter.report_final_prices(str(DAY), Alarm(street.now_s)):
+            reporter.on_fetched(job.job.key, job.kernel(*job.arguments), street.now_s)
+        reporter.report_final_prices(str(DAY), Alarm(street.now_s))
+    assert "may include VAT" in held_reason(street)
+    assert street.job(NEXT).terms.buy == pytest.approx(NET)
+
+
+@pytest.mark.parametrize("factor", [0.8, 0.9, 1.0, 1.1, 1.25])
+@pytest.mark.parametrize("declared", [None, 25.0])
+@pytest.mark.parametrize(
+    "path",
+    [
+        "/api/tariff/grid",
+        "/api/states/sensor.entsoe_price",
+        "/api/states/sensor.nordpool_kwh_se3_sek_3_10_025",
+        "/api/services/tibber/get_prices",
+    ],
+)
+def test_a_source_with_vat_is_either_unknown_or_made_net(path, declared, factor):
+    source = Source(source=f"http://ha.test{path}", factor=factor, includes_vat_percent=declared)
+    config = InputsFile(buy=source)
+    assert unknown_vat(config, 0.0) == []
+    is_net = net_of_vat(config, 25.0)[0].buy.factor in (pytest.approx(factor / 1.25), 0.8)
+    assert reading_vat(source, 25.0).percent == (0.0 if is_net else None)
+    assert bool(unknown_vat(config, 25.0)) != is_net
+
+
+def test_a_factor_that_repeats_the_vat_holds_the_bills_unless_it_is_confirmed():
+    source = Source(source="https://api.awattar.de/v1/marketdata", factor=1.19)
+    assert "looks like VAT" in str(unknown_vat(InputsFile(buy=source), 19.0))
+    assert unknown_vat(InputsFile(buy=replace(source, includes_vat_percent=0.0)), 19.0) == []
