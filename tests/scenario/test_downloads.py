@@ -227,7 +227,7 @@ def test_fixed_prices_need_no_table() -> None:
     [
         ("buy = { vat = 19 }", "a share"),
         ("buy = { fees = 0.15 }", "a price with its unit"),
-        ('buy = { fees = "1 USD/kWh" }', "a price with its unit"),
+        ('buy = { fees = "1 USD/kWh" }', "a price in the currency EUR"),
         ("buy = { markpu = 0 }", "did you mean markup"),
         ('price = "Spot"', "has no single column 'Spot'"),
         ('file = "absent.csv"', "not in the scenario folder"),

@@ -165,3 +165,22 @@ def test_dates_that_may_be_days_or_months_apart_do_not_hold_for_ever() -> None:
         scenario_of("2026-05-04", tariff)
     read = scenario_of("2026-05-04", tariff, settings='[tariff]\ndates = "day first"')
     assert set(read.buy) == {100.0}
+
+
+def test_a_download_of_prices_without_a_unit_gets_a_warning_and_the_own_format_none() -> None:
+    for header, count in (("value_inc_vat", 1), ("buy,sell", 0)):
+        row = ",25" * (header.count(",") + 1)
+        read = scenario_of("2026-05-04", f"time,{header}\n00:00{row}\n")
+        assert sum("states no unit" in remark.problem for remark in read.remarks) == count
+
+
+@pytest.mark.parametrize(
+    ("header", "problem"),
+    [
+        ("buy [öre/kWh],sell [öre/kWh]", "is in SEK, but the currency is EUR"),
+        ("buy,note", r'column sell: is missing.*sell = "0 ct/kWh"'),
+    ],
+)
+def test_a_tariff_is_rejected_with_the_cause(header: str, problem: str) -> None:
+    with pytest.raises(ScenarioError, match=problem):
+        scenario_of("2026-05-04", f"time,{header}\n00:00,30,8\n")

@@ -43,7 +43,7 @@ _ZONE_NAME: Final = re.compile(r"(?<=[+-]\d{4}) (\([^()]*\)|[A-Z]{3,4})$|\[\w+/\
 """The name that JavaScript, Go and Java write after an offset."""
 _SERIAL_DATE: Final = re.compile(r"[34]\d{4}([.,]\d+)?")
 """Spreadsheet serial dates of the years 1982 to 2036."""
-_UNIX_TIME: Final = re.compile(r"1\d{9}(\d{3})?")
+_UNIX_TIME: Final = re.compile(r"1\d{9}(\d{3}|\d{9}|\.\d+)?")
 _DAY: Final = timedelta(days=1)
 
 
@@ -96,8 +96,8 @@ def parse_time(text: str, day: date) -> tuple[datetime | None, datetime | None]:
     parts, year, month, number = match.groupdict(), day.year, day.month, day.day
     if "year" in parts:
         year, number = int(parts["year"]) + 2000 * (len(parts["year"]) == 2), int(parts["day"])
-        name = parts["month"][:3].casefold()
-        month = int(name) if name.isdecimal() else MONTHS.get(name, -1) + 1
+        name = parts["month"].casefold()
+        month = int(name) if name.isdecimal() else MONTHS.get(name, MONTHS.get(name[:3], -1)) + 1
     first = _build_datetime(match, year, month, number)
     may_swap = parts.get("mark") in ("-", "/")
     return first, _build_datetime(match, year, number, month) if may_swap else first

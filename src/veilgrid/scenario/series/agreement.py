@@ -1,5 +1,7 @@
 """Compare the times of a table with its other columns that state when a row applies."""
 
+import re
+
 import numpy as np
 
 from veilgrid.errors import InputError
@@ -12,6 +14,7 @@ from veilgrid.scenario.series.times import DAY, localise, parse_cells, usual_ste
 
 _ZONE_MINUTES_MAX = 15 * 60
 _AGREEING_SHARE_MIN = 0.95
+_SHORT_DATE = re.compile(r"\d\d[-/.]\d\d[-/.]\d\d\b")
 
 
 def reconcile_times(
@@ -46,7 +49,7 @@ def reconcile_times(
         if not agrees or is_steady < _AGREEING_SHARE_MIN:
             worst = leads[np.abs(leads).argmax()] if agrees else lead
             problem = f"differs from the column {grid.header[position]} by {abs(worst):g} minutes"
-            proposal = {"time": grid.header[position], "times": "start"}
+            proposal = {"time": grid.header[times.position], "times": "start"}
             if "date" in found.positions:
                 proposal["date"] = grid.header[found.positions["date"]]
             remedy = "remove the column that is wrong"
@@ -59,7 +62,8 @@ def _leads(grid: Grid, position: int, times: RowTimes) -> tuple[Floats, bool]:
 
     The second result is false if only one of the two is related to UTC, so that a zone may differ.
     """
-    day_first, month_first, offsets = parse_cells(grid.columns[position])
+    cells = grid.columns[position]
+    day_first, month_first, offsets = parse_cells(cells)
     walls = min(
         day_first, month_first, key=lambda w: np.nan_to_num(abs(w - times.clock), nan=1e9).sum()
     )
@@ -68,7 +72,9 @@ def _leads(grid: Grid, position: int, times: RowTimes) -> tuple[Floats, bool]:
     if len(advances) < 2 or advances.mean() < 0.5:  # It dates a download or a billing period.
         return np.zeros(0), False
     leads, offsets = walls[rows] - times.clock[rows], offsets[rows]
-    if walls[rows].max() <= DAY:
+    # A date such as 21-03-20 may begin with its year. Then only its time of day can be compared.
+    is_misdated = np.median(np.abs(leads)) > 27 * DAY and _SHORT_DATE.match(cells[rows[0]])
+    if is_misdated or walls[rows].max() <= DAY:
         leads = (leads + DAY / 2) % DAY - DAY / 2
     if zone := parse_zone(grid.header[position]):
         own = times.clock[rows] + leads

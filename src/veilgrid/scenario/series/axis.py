@@ -42,6 +42,7 @@ from veilgrid.scenario.series.times import (
     on_first_day,
     parse_cells,
     period_numbers,
+    undo_swapped_dates,
     usual_step,
     wall_period,
     wall_time,
@@ -180,6 +181,7 @@ class RowTimes:
         self.form = TimeForm.DATED
         self.is_order_guessed = self.is_edge_open = False
         self.zone = parse_zone(settings.time_zone) or self._stated_zone()
+        self._is_zone_stated = self.zone is not None
         self._walls = self._read_walls(role)
         self.clock = self._walls if self._elapsed is None else self._walls + self._elapsed
         is_range = any(map(_RANGE.search, self._cells[:3]))
@@ -266,7 +268,12 @@ class RowTimes:
             self._ask(where, problem, "write dates as 2026-06-01", dates="day first")
         is_both = np.array_equal(np.isnan(day_first), np.isnan(month_first))
         self.is_order_guessed |= is_both and not np.array_equal(day_first, month_first, True)
-        return walls, offsets
+        if (repaired := undo_swapped_dates(walls)) is None:
+            return walls, offsets
+        problem = "has day and month swapped in the first twelve days of a month, which is undone"
+        advice = "otherwise " + self._settings.advise(self._grid.file, 'dates = "day first"')
+        self._context.diagnostics.add_warning(self._grid.location(position), problem, advice)
+        return repaired, offsets
 
     def _numbered_intervals(self) -> Floats:
         """Return the minutes from the start of the horizon to rows that have no time.
@@ -408,16 +415,17 @@ class RowTimes:
             rows = rows[::-1]
         if not self.edge and _ends_its_day(self._walls[rows]).sum() > 1:
             self.edge = "end"
-        if self.zone is None and not is_strict:
-            self._infer_clock_changes(rows)
+        if not is_strict and self._elapsed is None:
+            self._infer_clock(rows, is_blank[rows])
         instants, is_skipped = self._instants(rows)
-        steps = np.diff(np.unique(instants))
+        steps, step = np.diff(np.unique(instants)), usual_step(instants.round())
+        if self.edge != "start" and step >= 15 and _are_last_minutes(self._walls[rows], step):
+            self.edge, instants = "end", instants // 1 + 1
         if len(steps) > 1 and (steps.min() if is_strict else np.median(steps)) >= 2:
             instants = np.round(instants)  # A logger writes its rows a little late.
         for index in np.flatnonzero(is_skipped & ~is_blank[rows])[:1]:
             problem = f"is a time that daylight saving skips in {self.zone}"
-            moment = moment_of(instants[index] - DAY, self.zone or UTC)  # It is in standard time.
-            fixed = str(timezone(moment.utcoffset() or timedelta()))
+            fixed = str(_standard_time(instants[index], self.zone or UTC))
             advice = self._settings.advise(self._grid.file, f'time_zone = "{fixed}"')
             advice = f"if the clock of the file never changes, {advice}"
             proposal = {"time_zone": fixed}
@@ -450,11 +458,19 @@ class RowTimes:
     def _other_cells(self, row: int) -> list[str]:
         return [cell for i, cell in enumerate(self._grid.rows[row][1]) if i not in self.positions]
 
-    def _infer_clock_changes(self, rows: Integers) -> None:
-        """Adopt the daylight saving rule that explains an export's absent and repeated hours."""
-        walls = self._walls[rows]
-        if self._elapsed is not None or not (np.diff(walls) != usual_step(walls)).any():
-            return
+    def _infer_clock(self, rows: Integers, is_blank: NDArray[np.bool_]) -> None:
+        """Adopt the zone that explains an export's absent and repeated hours, or their lack.
+
+        A clock without summer time keeps standard time, unless the days do not begin at midnight.
+        """
+        walls, local, file = self._walls[rows], self.zone, self._grid.file
+        step = usual_step(walls)
+        zones: list[tzinfo | None] = [local]
+        if local is None and (np.diff(walls) != step).any():
+            zones += map(ZoneInfo, DST_ZONES[:4])
+        elif local and not (self._is_zone_stated or self.has_offsets) and walls[0] % DAY <= step:
+            skipped = np.flatnonzero(self._instants(rows)[1] & ~is_blank)
+            zones += [_standard_time(walls[index], local) for index in skipped[:1]]
 
         def count_flaws(zone: tzinfo | None) -> int:
             self.zone = zone
@@ -462,14 +478,17 @@ class RowTimes:
             steps = np.diff(np.sort(instants[~is_skipped]))
             return int(is_skipped.sum() + (steps != usual_step(instants)).sum())
 
-        zones = [None, *map(ZoneInfo, DST_ZONES[:4])]
-        self.zone = min(zones, key=count_flaws)
-        if self.zone:
+        self.zone = min(zones, key=count_flaws) if len(zones) > 1 else local
+        if self.zone is local:
+            return
+        if local:
+            problem = f"has no clock changes, unlike {local}, so its times are read in {self.zone}"
+            advice = "if they are in UTC, " + self._settings.advise(file, 'time_zone = "UTC"')
+        else:
             problem = f"has clock changes like those of {self.zone}, which is taken as its zone"
             advice = "name the time zone with --zone"
-            self._context.diagnostics.add_warning(self._grid.file, problem, advice)
-            self._context.file_zones[self._grid.file] = self.zone
-            self._context.is_zone_inferred = True
+            self._context.file_zones[file], self._context.is_zone_inferred = self.zone, True
+        self._context.diagnostics.add_warning(file, problem, advice)
 
     def _instants(self, rows: Integers) -> tuple[Floats, NDArray[np.bool_]]:
         walls, offsets, zone = self._walls[rows], self._offsets[rows], self.zone or UTC
@@ -585,6 +604,16 @@ class RowTimes:
         elif is_late and not (horizon or is_strict or is_midnight(first, UTC)):
             self.is_edge_open |= not is_midnight(last + step, zone)
         return "end" if is_end else "start"
+
+
+def _standard_time(skipped: float, zone: tzinfo) -> timezone:
+    """Return the offset that a zone has before its clocks skip a time."""
+    return timezone(moment_of(skipped - 2 * DAY, zone).utcoffset() or timedelta())
+
+
+def _are_last_minutes(walls: Floats, step: float) -> bool:
+    """Return whether all times are the last minute or second of an interval, such as 00:59."""
+    return bool(np.isin((60 * (-walls % step)).round(), (1, 60)).all())
 
 
 def _ends_its_day(walls: Floats) -> NDArray[np.bool_]:

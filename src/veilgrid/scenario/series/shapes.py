@@ -446,6 +446,13 @@ def _unfold_days(grid: Grid, diagnostics: Diagnostics) -> Grid:
         if has_clock or not is_day or not any(map(is_time, grid.rows[0][1] if grid.rows else ())):
             return grid
     keys = list(range(min(times)))
+    dated = [
+        i for i, (_, cells) in enumerate(grid.rows) if re.search(r"\d", "".join(cells[: len(keys)]))
+    ]
+    if dated and (footer := grid.rows[dated[-1] + 1 :]):
+        problem = f"is not read because it has no date{format_more_rows(len(footer) - 1)}"
+        diagnostics.add_warning(f"{grid.file} row {footer[0][0]}", problem)
+        grid = replace(grid, rows=grid.rows[: -len(footer)])
     others = [i for i in range(len(keys), len(grid.header)) if i not in times]
     for position in [i for i in others if any(_has_number([cell]) for cell in grid.columns[i])]:
         if position < max(times):
@@ -455,7 +462,9 @@ def _unfold_days(grid: Grid, diagnostics: Diagnostics) -> Grid:
             diagnostics.add_warning(grid.location(position), "is not read because it is no time")
     for line, cells in (grid.rows[index] for index in grid.misfits(0)):
         problem = f"has {len(cells)} cells, the header has {len(grid.header)}"
-        advice = "download the day on which the clocks change with one row for each interval"
+        advice = (
+            "remove the others; if the clocks change that day, download a row for each interval"
+        )
         diagnostics.add_error(f"{grid.file} row {line}", problem, advice)
     rows = [
         (line, [*cells[: len(keys)], time, cells[position]])

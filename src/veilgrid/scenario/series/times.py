@@ -205,6 +205,26 @@ def choose_date_order(
     return max(day_first, month_first, key=rank)
 
 
+def undo_swapped_dates(walls: Floats) -> Floats | None:
+    """Repair the dates that a spreadsheet has taken in the wrong order; ``None`` if it has not.
+
+    It can do so only up to the twelfth of a month, which the thirteenth must then follow.
+    """
+    rows = np.flatnonzero(~np.isnan(walls))
+    days = (walls[rows] // DAY).astype("datetime64[D]")
+    years, months = days.astype("datetime64[Y]"), days.astype("datetime64[M]")
+    day, month = (days - months).astype(int), (months - years).astype(int)
+    swapped = np.where(
+        day < 12, (years.astype(months.dtype) + day).astype(days.dtype) + month, days
+    )
+    is_next, was_next = (np.abs(np.diff(own).astype(int)) == 1 for own in (swapped, days))
+    if is_next.sum() <= was_next.sum() or not (is_next & np.diff(day < 12)).any():
+        return None
+    repaired = walls.copy()
+    repaired[rows] += DAY * (swapped - days).astype(int)
+    return repaired
+
+
 def period_numbers(cells: Sequence[str]) -> Floats:
     """Return the numbers of hours or intervals, such as ``7`` or ``H7``; NaN for other cells."""
     matches = {cell: re.fullmatch(r"(?:[^\W\d]+ ?)?(\d{1,6})(?:\.0)?", cell) for cell in set(cells)}

@@ -1,4 +1,4 @@
-"""Sets of weekdays and of months in English or German, such as ``Mon-Wed, Sat`` or ``Oct-Mar``."""
+"""Sets of weekdays and of months in several languages, such as ``Mon-Wed, Sat`` or ``Oct-Mar``."""
 
 import re
 from collections.abc import Mapping
@@ -24,6 +24,10 @@ MONTHS: Final = _abbreviations(
     "january february march april may june july august september october november december",
     "januar februar märz april mai juni juli august september oktober november dezember",
     "jänner feber mrz",
+    "januari februari mrt april mei juni juli augustus september oktober november december",
+    "janvier février mars avril mai juin juillet août septembre octobre novembre décembre",
+    "enero febrero marzo abril mayo junio julio agosto septiembre octubre noviembre diciembre",
+    "gennaio febbraio marzo aprile maggio giugno luglio agosto settembre ottobre novembre dicembre",
 ) | {f"{number + 1:0{width}}": number for number in range(12) for width in (1, 2)}
 """The months, from 0 for January, by their names, abbreviations and numbers."""
 _DAY_GROUPS: Final = {

@@ -116,6 +116,8 @@ def _parse_amount(raw: Any, settings: Mapping[str, Any]) -> float:
     scale = conversion_factor(unit, target) if unit and target else None
     if value == 0.0:
         return 0.0
+    if scale is None and unit and unit.kind == "price":
+        raise ValueError(f"a price in the currency {currency}")
     if scale is None or not math.isfinite(value):
         raise ValueError(f'a price with its unit, such as "0.02 {currency}/kWh"')
     return value * float(scale)

@@ -62,6 +62,10 @@ class BareMarketPrice(Unclear):
     """A warning that a wholesale price is taken for the retail prices of import and feed-in."""
 
 
+class AssumedPriceUnit(Unclear):
+    """A warning that a download states no unit, and is read in that of the scenario format."""
+
+
 def fixed_prices(source: SourceOptions, count: int) -> tuple[Floats, Floats] | None:
     """Return the prices for import and feed-in if neither depends on a table."""
     if source.buy and source.sell and source.buy.factor == source.sell.factor == 0.0:
@@ -74,7 +78,7 @@ def open_tariff(
 ) -> SourceTable:
     """Return a tariff's table without its notes and totals, or raise an `InputError`."""
     schema = TableSchema(
-        required=("buy",) if source.sell else ("buy", "sell"),
+        required=("buy",),
         optional=("sell", *CALENDAR_ALIASES),
         aliases=PRICE_ALIASES | CALENDAR_ALIASES,
         text_columns=tuple(CALENDAR_ALIASES),
@@ -142,6 +146,11 @@ class TariffFile:
         result = SeriesTable(series={own.term.name: own for own in found})
         buy = result.series["buy"]
         sell = result.series.get("sell", buy)
+        is_download = source.file or buy.term.header != "buy"
+        if is_download and not (buy.has_unit or self._request.default_unit):
+            problem = f"states no unit and is read in {self._request.unit}"
+            advice = "state the unit, for example: " + source.advise("", 'unit = "ct/kWh"')
+            table.diagnostics.warnings.append(AssumedPriceUnit(buy.location(), problem, advice))
         if source.sell is None and sell is buy:
             _warn_of_one_price(table, buy.term.header)
         elif source.sell is None and _has_inverted_sell(buy.values, sell.values):
@@ -170,13 +179,22 @@ def _price_terms(table: SourceTable) -> list[Term]:
     else:
         position = _market_column(table, currency)
         table.warn_of_unread([position])
-    units = {word: unit_of(word) for word in split_words(grid.header[position]).upper().split()}
-    codes = [code for code, unit in units.items() if unit and unit.currencies == {code}]
-    if currency and codes and currency not in codes:
-        problem = f"is in {codes[0]}, but the currency is {currency}"
+    if currency and currency not in (codes := _currencies(grid.header[position]) or {currency}):
+        problem = f"is in {' or '.join(sorted(codes))}, but the currency is {currency}"
         remedy = "correct the currency, or download the other prices"
         table.reject(grid.location(position), problem, remedy)
     return [table.term("buy", position)]
+
+
+def _currencies(header: str) -> frozenset[str]:
+    """Return the currencies that a header's unit may mean, or else the one whose code it has."""
+    units = [unit_of(series_unit(header))]
+    units += [
+        unit
+        for word in split_words(header).upper().split()
+        if (unit := unit_of(word)) and unit.currencies == {word}
+    ]
+    return next((unit.currencies for unit in units if unit and unit.currencies), frozenset())
 
 
 def _retail_terms(table: SourceTable) -> list[Term]:
@@ -195,6 +213,9 @@ def _retail_terms(table: SourceTable) -> list[Term]:
     header = (*(term.name for term in terms), *(grid.header[position] for position in unknown))
     names = Table(grid.file, header, (), grid.header_line)
     check_unknown_columns(names, tuple(PRICE_ALIASES), table.diagnostics)
+    if len(terms) == 1 and table.source.sell is None:
+        where = f"{table.header_location}, column sell"
+        table.reject(where, "is missing", "add the export price", sell="0 ct/kWh")
     return terms
 
 
@@ -208,7 +229,10 @@ def _market_column(table: SourceTable, currency: str) -> int:
     ] or list(words)
     for preferred in ("day ahead", rf"\b{re.escape(currency.casefold())}\b"):
         candidates = [p for p in candidates if re.search(preferred, words[p])] or candidates
-    if len(candidates) > 1:
+    is_foreign = all(
+        currency not in (_currencies(table.numeric[p]) or {currency}) for p in candidates
+    )
+    if len(candidates) > 1 and not (currency and is_foreign):
         listed = format_names(table.numeric.values())
         problem = f"has several columns that may be the price: {listed}"
         table.reject(table.header_location, problem, price=table.numeric[candidates[0]])

@@ -1,0 +1,77 @@
+"""The times and shapes of exports that loggers, portals and spreadsheets write."""
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from tests.scenario.test_meter_files import ZONE, read
+from tests.tables.test_table import workbook
+from veilgrid.errors import InputError
+
+
+def export(texts, **columns):
+    kwh = np.random.default_rng(0).uniform(0.05, 0.9, len(texts)).round(3)
+    return pd.DataFrame({"time": texts, **columns, "import [kWh]": kwh})
+
+
+def assert_read(frame, start, content=None, name="anna.csv"):
+    warnings = []
+    data = read(content or frame.to_csv(index=False), name, warnings=warnings, zone=ZONE)
+    assert data.horizon.start == start
+    np.testing.assert_allclose(data.meters["anna"].import_kwh, frame["import [kWh]"])
+    return " ".join(warnings)
+
+
+def hours(first, days):
+    return pd.date_range(first, periods=24 * days, freq="h")
+
+
+def test_a_clock_without_summer_time_keeps_standard_time_if_its_days_are_whole():
+    frame = export(hours("2026-03-27", 5).strftime("%F %R"))
+    assert "read in UTC+01:00" in assert_read(frame, "2026-03-27T00:00:00+01:00")
+    with pytest.raises(InputError, match="daylight saving skips"):  # These may be days in UTC.
+        read(frame[23:].to_csv(index=False), "anna.csv", zone=ZONE)
+
+
+@pytest.mark.parametrize("forms", [("%d/%m/%Y %R", "%m/%d/%Y %R"), ("%Y-%d-%m %R", "%d.%m.%Y %R")])
+def test_dates_that_a_spreadsheet_has_swapped_are_restored(forms):
+    frame = export([f"{time:{forms[time.day > 12]}}" for time in hours("2026-06-01", 35)])
+    assert "day and month swapped" in assert_read(frame, "2026-06-01T00:00:00+02:00")
+
+
+@pytest.mark.parametrize("form", ["%F %H:59", "%F %H:59:59"])
+def test_the_last_minute_of_an_hour_marks_its_end(form):
+    assert_read(export(hours("2026-06-01", 2)[5:40].strftime(form)), "2026-06-01T05:00:00+02:00")
+
+
+@pytest.mark.parametrize("form", ["%d juin %Y %R", "%d-giu-%y %R", "Mon, Jun %dst, %Y %I %p"])
+def test_months_may_have_names(form):
+    assert_read(export(hours("2026-06-01", 1).strftime(form)), "2026-06-01T00:00:00+02:00")
+
+
+def test_a_second_clock_may_begin_with_a_short_year():
+    times = hours("2026-06-01", 2)
+    frame = export(times.strftime("%F %R"), device=times.strftime("%y-%m-%d %R"))
+    assert_read(frame, "2026-06-01T00:00:00+02:00")
+
+
+def test_a_row_without_a_date_below_the_last_day_is_a_footer():
+    frame = export(hours("2026-06-01", 3))
+    days = pd.DataFrame(frame["import [kWh]"].to_numpy().reshape(3, 24), columns=range(1, 25))
+    text = days.set_axis(frame["time"][::24]).to_csv() + "," * 25 + "31.5,Total\n"
+    warnings = assert_read(frame, "2026-06-01T00:00:00+02:00", text, "anna_kwh.csv")
+    assert "row 5: is not read" in warnings
+
+
+def test_sheets_may_differ_in_the_header_and_notation_of_their_times_but_not_in_the_meaning():
+    frame = export(hours("2026-06-01", 4))
+
+    def sheets(header):
+        first = [[f"{time:%F %R}", kwh] for time, kwh in frame[:48].to_numpy()]
+        second = [[f"{time:%d.%m.%Y %R}", kwh] for time, kwh in frame[48:].to_numpy()]
+        return workbook({"A": [list(frame), *first], "B": [[header, "import [kWh]"], *second]})
+
+    assert_read(frame, "2026-06-01T00:00:00+02:00", sheets("Zeitpunkt"), "anna.xlsx")
+    for header in ("time (UTC)", "end"):
+        with pytest.raises(InputError, match="different kinds of times in the sheets A, B"):
+            read(sheets(header), "anna.xlsx", zone=ZONE)
