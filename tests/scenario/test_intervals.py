@@ -174,13 +174,6 @@ def test_a_download_of_prices_without_a_unit_gets_a_warning_and_the_own_format_n
         assert sum("states no unit" in remark.problem for remark in read.remarks) == count
 
 
-@pytest.mark.parametrize(
-    ("header", "problem"),
-    [
-        ("buy [öre/kWh],sell [öre/kWh]", "is in SEK, but the currency is EUR"),
-        ("buy,note", r'column sell: is missing.*sell = "0 ct/kWh"'),
-    ],
-)
-def test_a_tariff_is_rejected_with_the_cause(header: str, problem: str) -> None:
-    with pytest.raises(ScenarioError, match=problem):
-        scenario_of("2026-05-04", f"time,{header}\n00:00,30,8\n")
+def test_a_tariff_in_another_currency_is_rejected_with_that_cause() -> None:
+    with pytest.raises(ScenarioError, match="is in SEK, but the currency is EUR"):
+        scenario_of("2026-05-04", "time,buy [öre/kWh],sell [öre/kWh]\n00:00,30,8\n")

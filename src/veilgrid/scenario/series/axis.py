@@ -461,16 +461,11 @@ class RowTimes:
     def _infer_clock(self, rows: Integers, is_blank: NDArray[np.bool_]) -> None:
         """Adopt the zone that explains an export's absent and repeated hours, or their lack.
 
-        A clock without summer time keeps standard time, unless the days do not begin at midnight.
+        Even rows that begin with a day of standard time, and ignore summer time, keep that time.
         """
-        walls, local, file = self._walls[rows], self.zone, self._grid.file
+        walls, zone, context, file = self._walls[rows], self.zone, self._context, self._grid.file
         step = usual_step(walls)
-        zones: list[tzinfo | None] = [local]
-        if local is None and (np.diff(walls) != step).any():
-            zones += map(ZoneInfo, DST_ZONES[:4])
-        elif local and not (self._is_zone_stated or self.has_offsets) and walls[0] % DAY <= step:
-            skipped = np.flatnonzero(self._instants(rows)[1] & ~is_blank)
-            zones += [_standard_time(walls[index], local) for index in skipped[:1]]
+        is_even = (np.diff(walls + DAY * _ends_its_day(walls)) == step).all()
 
         def count_flaws(zone: tzinfo | None) -> int:
             self.zone = zone
@@ -478,17 +473,20 @@ class RowTimes:
             steps = np.diff(np.sort(instants[~is_skipped]))
             return int(is_skipped.sum() + (steps != usual_step(instants)).sum())
 
-        self.zone = min(zones, key=count_flaws) if len(zones) > 1 else local
-        if self.zone is local:
-            return
-        if local:
-            problem = f"has no clock changes, unlike {local}, so its times are read in {self.zone}"
-            advice = "if they are in UTC, " + self._settings.advise(file, 'time_zone = "UTC"')
-        else:
-            problem = f"has clock changes like those of {self.zone}, which is taken as its zone"
-            advice = "name the time zone with --zone"
-            self._context.file_zones[file], self._context.is_zone_inferred = self.zone, True
-        self._context.diagnostics.add_warning(file, problem, advice)
+        if zone is None and not is_even:
+            self.zone = min([None, *map(ZoneInfo, DST_ZONES[:4])], key=count_flaws)
+            if self.zone:
+                problem = f"has clock changes like those of {self.zone}, which is taken as its zone"
+                context.diagnostics.add_warning(file, problem, "name the time zone with --zone")
+                context.file_zones[file], context.is_zone_inferred = self.zone, True
+        elif zone and is_even and walls[0] % DAY <= step and not self._is_zone_stated:
+            for index in np.flatnonzero(self._instants(rows)[1] & ~is_blank)[:1]:
+                standard = _standard_time(walls[index], zone)
+                if standard.utcoffset(None) == moment_of(walls[0], zone).utcoffset():
+                    self.zone = standard
+                    problem = f"has no clock changes, unlike {zone}, and is read in {standard}"
+                    setting = self._settings.advise(file, 'time_zone = "UTC"')
+                    context.diagnostics.add_warning(file, problem, f"if it is in UTC, {setting}")
 
     def _instants(self, rows: Integers) -> tuple[Floats, NDArray[np.bool_]]:
         walls, offsets, zone = self._walls[rows], self._offsets[rows], self.zone or UTC

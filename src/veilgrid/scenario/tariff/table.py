@@ -78,7 +78,7 @@ def open_tariff(
 ) -> SourceTable:
     """Return a tariff's table without its notes and totals, or raise an `InputError`."""
     schema = TableSchema(
-        required=("buy",),
+        required=("buy",) if source.sell else ("buy", "sell"),
         optional=("sell", *CALENDAR_ALIASES),
         aliases=PRICE_ALIASES | CALENDAR_ALIASES,
         text_columns=tuple(CALENDAR_ALIASES),
@@ -213,9 +213,6 @@ def _retail_terms(table: SourceTable) -> list[Term]:
     header = (*(term.name for term in terms), *(grid.header[position] for position in unknown))
     names = Table(grid.file, header, (), grid.header_line)
     check_unknown_columns(names, tuple(PRICE_ALIASES), table.diagnostics)
-    if len(terms) == 1 and table.source.sell is None:
-        where = f"{table.header_location}, column sell"
-        table.reject(where, "is missing", "add the export price", sell="0 ct/kWh")
     return terms
 
 
