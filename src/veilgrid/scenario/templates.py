@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Final
+from typing import Any, Final
 
 from veilgrid.tables.reader import csv_text
 
@@ -11,102 +11,36 @@ _BRANCH_COLUMNS: Final = (
     *("from_bus", "to_bus", "type", "length_km"),
     *("r_ohm", "x_ohm", "rating_a"),
 )
-_HOUSEHOLD_PROFILE: Final = (
-    3,
-    2,
-    2,
-    2,
-    2,
-    3,
-    5,
-    8,
-    6,
-    5,
-    5,
-    6,
-    8,
-    6,
-    5,
-    5,
-    6,
-    9,
-    13,
-    14,
-    12,
-    9,
-    6,
-    4,
+_DAY: Final = (
+    (3, 0, 42, 20, 25),  # 00:00
+    (2, 0, 45, 20, 25),
+    (2, 0, 47, 20, 25),
+    (2, 0, 44, 20, 25),
+    (2, 0, 40, 20, 25),
+    (3, 0, 36, 35, 26),
+    (5, 3, 33, 40, 30),  # 06:00
+    (8, 10, 30, 35, 34),
+    (6, 22, 26, 25, 33),
+    (5, 37, 24, 15, 28),
+    (5, 51, 22, 15, 23),
+    (6, 62, 21, 15, 19),
+    (8, 68, 22, 15, 17),  # 12:00
+    (6, 67, 24, 15, 17),
+    (5, 60, 27, 15, 19),
+    (5, 49, 30, 15, 24),
+    (6, 35, 33, 15, 29),
+    (9, 20, 36, 25, 35),
+    (13, 8, 36, 30, 39),  # 18:00
+    (14, 2, 36, 30, 40),
+    (12, 0, 36, 25, 36),
+    (9, 0, 36, 20, 32),
+    (6, 0, 36, 20, 29),
+    (4, 0, 36, 20, 27),
 )
-_PV_PROFILE: Final = (
-    0,
-    0,
-    0,
-    0,
-    0,
-    0,
-    3,
-    10,
-    22,
-    37,
-    51,
-    62,
-    68,
-    67,
-    60,
-    49,
-    35,
-    20,
-    8,
-    2,
-    0,
-    0,
-    0,
-    0,
+"""The hours of a day: household load, PV, wind and heat in per cent of a size, and ct/kWh."""
+_HOUSEHOLD_PROFILE, _PV_PROFILE, _WIND_PROFILE, _HEAT_PROFILE, _PRICE_PROFILE = zip(
+    *_DAY, strict=True
 )
-_WIND_PROFILE: Final = (
-    42,
-    45,
-    47,
-    44,
-    40,
-    36,
-    33,
-    30,
-    26,
-    24,
-    22,
-    21,
-    22,
-    24,
-    27,
-    30,
-    33,
-    *[36] * 7,
-)
-_HEAT_PROFILE: Final = (*[20] * 5, 35, 40, 35, 25, *[15] * 8, 25, 30, 30, 25, 20, 20, 20)
-_PRICE_PROFILE: Final = (
-    *[25] * 5,
-    26,
-    30,
-    34,
-    33,
-    28,
-    23,
-    19,
-    17,
-    17,
-    19,
-    24,
-    29,
-    35,
-    39,
-    40,
-    36,
-    32,
-    29,
-    27,
-)
-"""The import price in ct/kWh. The other hourly profiles are in per cent of a rated size."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,8 +55,8 @@ class Template:
         Cable and transformer types that the README suggests.
     columns, devices
         The columns of devices.csv after ``device``, ``bus`` and ``kind``, and its rows.
-    load_kw, available_kw, heat_kw
-        Hourly series by bus or device.
+    load_kw
+        The hourly load by bus. Forecasts and heat demands follow from the devices.
     """
 
     description: str
@@ -130,11 +64,17 @@ class Template:
     branches: Sequence[tuple[str, str, str, object]]
     suggested_types: str
     columns: Sequence[str]
-    devices: Sequence[Sequence[object]]
+    devices: Sequence[Sequence[Any]]
     load_kw: Mapping[str, Sequence[float]] = field(repr=False)
-    available_kw: Mapping[str, Sequence[float]] = field(repr=False)
-    heat_kw: Mapping[str, Sequence[float]] = field(repr=False)
     interval_minutes: int = 60
+
+    def series_kw(self, profiles: Mapping[str, Sequence[int]]) -> dict[str, list[float]]:
+        """Return the hourly series of the devices whose kinds have one of the ``profiles``."""
+        return {
+            name: _scale_profile(profiles[kind], _HEAT_KW if kind == "heat_pump" else size_kw)
+            for name, _, kind, size_kw, *_ in self.devices
+            if kind in profiles
+        }
 
     def emptied(self) -> "Template":
         """Return its connections without devices or loads, in the quarter hours of meters."""
@@ -143,8 +83,6 @@ class Template:
             description="Connections whose members enter their own devices and loads",
             devices=(),
             load_kw={bus: [0] * 24 for bus in self.load_kw},
-            available_kw={},
-            heat_kw={},
             interval_minutes=15,
         )
 
@@ -153,6 +91,7 @@ def _scale_profile(shape: Sequence[int], size: float) -> list[float]:
     return [round(value * size / 100.0, 2) for value in shape]
 
 
+_HEAT_KW: Final = 10
 _CABLE: Final = "NAYY 4x150 SE"
 _HOMES: Final = tuple(f"home-{number}" for number in range(1, 7))
 STREET: Final = Template(
@@ -188,12 +127,6 @@ STREET: Final = Template(
         home: _scale_profile(_HOUSEHOLD_PROFILE, 8 + 2 * (index % 3))
         for index, home in enumerate(_HOMES)
     },
-    available_kw={
-        "roof-1": _scale_profile(_PV_PROFILE, 8),
-        "roof-4": _scale_profile(_PV_PROFILE, 10),
-        "roof-6": _scale_profile(_PV_PROFILE, 6),
-    },
-    heat_kw={"heating-5": _scale_profile(_HEAT_PROFILE, 10)},
 )
 _FEEDER_SITES: Final = ("mill", "harbour", "school", "farm", "quarry")
 _LINE: Final = "NA2XS2Y 1x150 RM/25 12/20 kV"
@@ -224,11 +157,6 @@ FEEDER: Final = Template(
         name: _scale_profile(_HOUSEHOLD_PROFILE, 4000 + 1500 * index)
         for index, name in enumerate(_FEEDER_SITES)
     },
-    available_kw={
-        "solar-park": _scale_profile(_PV_PROFILE, 3000),
-        "wind-harbour": _scale_profile(_WIND_PROFILE, 2000),
-    },
-    heat_kw={},
 )
 BUILDING: Final = Template(
     description="Three flats and the common rooms of one building share PV and a battery",
@@ -248,8 +176,6 @@ BUILDING: Final = Template(
         },
         "common": [0.2] * 24,
     },
-    available_kw={"roof": _scale_profile(_PV_PROFILE, 12)},
-    heat_kw={},
 )
 TEMPLATES: Final = {"street": STREET, "feeder": FEEDER, "building": BUILDING}
 
@@ -336,18 +262,17 @@ def render_template(
     """Return the text of each file of a new folder; ``day`` is its date, e.g. ``2026-05-04``."""
     labels = {"name": name, "description": template.description}
     minutes = template.interval_minutes
-    tables = _network_tables(template) | {
-        "devices.csv": _pad_rows(("device", "bus", "kind", *template.columns), template.devices),
-        "load_p_kw.csv": _series_table(template.load_kw, minutes),
-        "available_kw.csv": _series_table(template.available_kw, minutes),
-        "tariff.csv": _series_table(
-            {"buy": _scale_profile(_PRICE_PROFILE, 1), "sell": [0.08] * 24}, minutes
-        ),
+    series = {
+        "load_p_kw.csv": template.load_kw,
+        "available_kw.csv": template.series_kw({"pv": _PV_PROFILE, "wind": _WIND_PROFILE}),
+        "tariff.csv": {"buy": _scale_profile(_PRICE_PROFILE, 1), "sell": [0.08] * 24},
+        "heat_kw.csv": template.series_kw({"heat_pump": _HEAT_PROFILE}),
     }
-    if not template.available_kw:
-        del tables["available_kw.csv"]
-    if template.heat_kw:
-        tables["heat_kw.csv"] = _series_table(template.heat_kw, minutes)
+    tables = _network_tables(template)
+    tables["devices.csv"] = _pad_rows(
+        ("device", "bus", "kind", *template.columns), template.devices
+    )
+    tables |= {file: _series_table(columns, minutes) for file, columns in series.items() if columns}
     advice = _MEMBER_ADVICE
     settings = _SETTINGS.format(**labels, day=day, time_zone=time_zone, minutes=minutes)
     if template.branches:
