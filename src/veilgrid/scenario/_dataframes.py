@@ -64,11 +64,8 @@ def tables_to_files(tables: Mapping[str, pd.DataFrame]) -> dict[str, bytes]:
     errors: list[Finding] = []
     for table_name, table in tables.items():
         if table_name not in table_names:
-            errors.append(
-                Finding(
-                    f"table {table_name}", "is unknown", suggest_name(str(table_name), table_names)
-                )
-            )
+            advice = suggest_name(str(table_name), table_names)
+            errors.append(Finding(f"table {table_name}", "is unknown", advice))
         elif not isinstance(table, pd.DataFrame):
             errors.append(Finding(f"table {table_name}", "is not a pandas DataFrame"))
         elif table_name == "scenario" and "value" not in table.columns:

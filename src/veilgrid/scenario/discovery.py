@@ -17,17 +17,10 @@ from veilgrid.tables.units import stem_and_unit
 from veilgrid.tables.workbook import is_workbook, read_sheets
 
 _EXTENSIONS: Final = re.compile(r"(\.(csv|tsv|txt|xlsx|xlsm|ods|gz|toml|json))+", re.IGNORECASE)
-_TABLE_SUFFIXES: Final = (
-    ".csv",
-    ".tsv",
-    ".xlsx",
-    ".xlsm",
-    ".xls",
-    ".ods",
-    ".gz",
-    ".json",
-    ".parquet",
+_TABLE_FILE: Final = re.compile(
+    r"(?![.~]).*\.(csv|tsv|xls[xm]?|ods|gz|json|parquet)", re.IGNORECASE
 )
+"""The names of files that look like tables. Hidden files and lock files do not."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,15 +57,13 @@ def refers_to_table(name: str, standard_names: Sequence[str]) -> bool:
 
 def may_be_input(name: str) -> bool:
     """Return whether a file can hold a table or settings. Hidden files and lock files cannot."""
-    suffixes = (*_TABLE_SUFFIXES, ".txt", ".toml")
-    return name.casefold().endswith(suffixes) and not name.startswith((".", "~"))
+    is_text = name.casefold().endswith((".txt", ".toml")) and not name.startswith((".", "~"))
+    return is_text or _TABLE_FILE.fullmatch(name) is not None
 
 
 def unused_files(files: Iterable[str], standard_names: Sequence[str]) -> list[str]:
     """Return the files that look like tables but are none of the standard ones."""
-    tables = [
-        name for name in files if may_be_input(name) and name.casefold().endswith(_TABLE_SUFFIXES)
-    ]
+    tables = filter(_TABLE_FILE.fullmatch, files)
     return [name for name in tables if not refers_to_table(name, standard_names)]
 
 
@@ -80,11 +71,8 @@ def _suggest_spelling(name: str, standard_names: Sequence[str]) -> str:
     """Suggest the standard name that a table's file name resembles; empty if there is none."""
     is_table = _EXTENSIONS.search(name) and not name.casefold().endswith(".json")
     # The name cop.csv is so short that it resembles unrelated ones, such as log.csv and costs.csv.
-    return (
-        suggest_name(name, [file for file in standard_names if file != "cop.csv"])
-        if is_table
-        else ""
-    )
+    candidates = [file for file in standard_names if file != "cop.csv"]
+    return suggest_name(name, candidates) if is_table else ""
 
 
 def _match_file_name(name: str, standard_names: Sequence[str]) -> tuple[str, str] | None:
@@ -101,9 +89,8 @@ def _match_stem(title: str, standard_names: Sequence[str]) -> tuple[str, str] | 
     stem, unit = stem_and_unit(title)
     for file in standard_names:
         standard_title = file.partition(".")[0]
-        if fold_name(standard_title) == fold_name(title) or fold_name(
-            stem_and_unit(standard_title)[0]
-        ) == fold_name(stem):
+        has_same_stem = fold_name(stem_and_unit(standard_title)[0]) == fold_name(stem)
+        if has_same_stem or fold_name(standard_title) == fold_name(title):
             return file, "" if unit is None else re.split(r"[\s_]", title)[-1]
     return None
 
@@ -132,24 +119,16 @@ def _tables_in(
 ) -> Iterator[tuple[str, InputFile]]:
     """Yield the tables in a file: the file itself, or the sheets of a scenario workbook."""
     match = _match_file_name(name, standard_names)
-    is_scenario_workbook = is_workbook(data) and (match is None or match[0].endswith(".toml"))
-    if not is_scenario_workbook:
-        if match is not None:
-            yield match[0], InputFile(name, data, match[1])
-        elif _suggest_spelling(name, standard_names):
-            diagnostics.add_error(
-                name,
-                "is not a file of the scenario format",
-                _suggest_spelling(name, standard_names),
-            )
-        return
-    for sheet in read_sheets(name, data, diagnostics):
-        match = _match_stem(sheet.name, standard_names)
-        if match is None:
-            diagnostics.add_warning(
-                f"{name} sheet {sheet.name}",
-                "is not read: it is not a table of the scenario format",
-            )
-        else:
-            cells = replace(sheet, separator=",")  # Its texts have decimal points, as a CSV file's.
-            yield match[0], InputFile(f"{name} sheet {sheet.name}", b"", match[1], cells)
+    if is_workbook(data) and (match is None or match[0].endswith(".toml")):
+        for sheet in read_sheets(name, data, diagnostics):
+            label = f"{name} sheet {sheet.name}"
+            if match := _match_stem(sheet.name, standard_names):
+                # Its texts have decimal points, as those of a CSV file do.
+                yield match[0], InputFile(label, b"", match[1], replace(sheet, separator=","))
+            else:
+                problem = "is not read: it is not a table of the scenario format"
+                diagnostics.add_warning(label, problem)
+    elif match:
+        yield match[0], InputFile(name, data, match[1])
+    elif advice := _suggest_spelling(name, standard_names):
+        diagnostics.add_error(name, "is not a file of the scenario format", advice)

@@ -12,10 +12,12 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any
 
+from veilgrid.grid.network import Network
+from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.scenario import members
 from veilgrid.scenario.discovery import InputFile, match_files, refers_to_table, unused_files
 from veilgrid.scenario.files.branches import read_branches
-from veilgrid.scenario.files.buses import build_network, read_buses
+from veilgrid.scenario.files.buses import read_buses
 from veilgrid.scenario.files.contracts import CONTRACT_FILES, read_contracts
 from veilgrid.scenario.files.devices import OPTIONAL_DEVICE_FILES, build_devices, read_device_rows
 from veilgrid.scenario.files.time_series import (
@@ -29,7 +31,7 @@ from veilgrid.scenario.meters.settings import read_sections
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.plausibility import check_plausible
 from veilgrid.scenario.settings import FILE as SETTINGS_FILE
-from veilgrid.scenario.settings import read_settings
+from veilgrid.scenario.settings import NETWORK_KEYS, read_settings
 from veilgrid.scenario.sources.options import SourceOptions, read_sources, section_header
 from veilgrid.scenario.tariff.table import fixed_prices
 from veilgrid.scenario.time_axis import read_horizon
@@ -106,12 +108,9 @@ def start_draft(
         stated = {table for table in sources if any(source.file for source in sources[table])}
         stated |= {"load_q_mvar.csv"} if "load_power_factor" in settings else set()
         others = _without_replaced_placeholders(others, stated)
-    unused = (
-        unused_files(others, FILES) if any(refers_to_table(name, FILES) for name in others) else []
-    )
-    tables = match_files(
-        {name: others[name] for name in others if name not in unused}, FILES, diagnostics
-    )
+    unused = unused_files(others, FILES) if any(refers_to_table(n, FILES) for n in others) else []
+    used = {name: data for name, data in others.items() if name not in unused}
+    tables = match_files(used, FILES, diagnostics)
     if SETTINGS_FILE in tables and SETTINGS_FILE not in files:
         settings = read_settings(tables[SETTINGS_FILE].content, diagnostics)
     draft = PartialScenario(
@@ -197,17 +196,21 @@ def read_tables(draft: PartialScenario) -> dict[str, Any] | None:
     devices = build_devices(draft)
     tariff = read_tariff(draft)
     contracts = read_contracts(draft)
-    members.redirect_member_errors(draft)
     if diagnostics.errors or draft.horizon is None or tariff is None:
         return None
     if load_p is None or load_q is None or draft.buses is None or draft.branches is None:
         return None
+    network = Network(
+        buses=tuple(draft.buses),
+        branches=tuple(branch for _, branch in draft.branches),
+        **{key: draft.settings[key] for key in NETWORK_KEYS if key in draft.settings},
+    )
     scenario_fields = {
         "name": draft.settings["name"],
         "description": draft.settings.get("description", ""),
         "horizon": draft.horizon,
         "currency": draft.settings["currency"],
-        "network": build_network(draft, draft.buses, draft.branches),
+        "network": network,
         "devices": tuple(devices),
         "load_p_mw": load_p,
         "load_q_mvar": load_q,
@@ -216,7 +219,7 @@ def read_tables(draft: PartialScenario) -> dict[str, Any] | None:
         "contracts": contracts,
         "own_buses": draft.own_buses,
     }
-    check_plausible(scenario_fields, draft)
+    check_plausible(ScenarioData(**scenario_fields), draft)
     return None if diagnostics.errors else scenario_fields
 
 
@@ -228,11 +231,8 @@ def _check_required_files(draft: PartialScenario) -> None:
         optional.add("tariff.csv")
     for file, role in REQUIRED_FILES.items():
         if file not in draft.files and file not in optional:
-            draft.diagnostics.add_error(
-                file,
-                "is missing",
-                f"it {role}{draft.download_advice(file) * (file not in _NON_SERIES_FILES)}",
-            )
+            advice = "" if file in _NON_SERIES_FILES else draft.download_advice(file)
+            draft.diagnostics.add_error(file, "is missing", f"it {role}{advice}")
 
 
 def _read_network(draft: PartialScenario) -> None:
@@ -242,15 +242,7 @@ def _read_network(draft: PartialScenario) -> None:
         members.connect_members(draft)
     else:
         read_buses(draft)
-        _default_slack_bus(draft)
         read_branches(draft)
-
-
-def _default_slack_bus(draft: PartialScenario) -> None:
-    """Use the bus of kind ``slack`` as the substation if the settings do not name one."""
-    slack_buses = [str(bus.name) for bus in draft.buses or () if bus.kind == "slack"]
-    if len(slack_buses) == 1:
-        draft.settings.setdefault("slack_bus", slack_buses[0])
 
 
 def _warn_of_unit_override(draft: PartialScenario) -> None:

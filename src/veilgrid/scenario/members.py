@@ -7,7 +7,6 @@ columns of the load table. ``draft`` holds what has been read of the scenario so
 """
 
 import re
-from dataclasses import replace
 from typing import Final
 
 from veilgrid.grid.network import Branch, Bus, BusId
@@ -81,16 +80,6 @@ def connect_members(draft: PartialScenario) -> None:
         for bus in draft.buses
         if bus.name != slack
     ]
-
-
-def redirect_member_errors(draft: PartialScenario) -> None:
-    """Make errors about unknown members name the load table if that is where they are listed."""
-    if "buses.csv" not in draft.files and _LOADS in draft.files:
-        listed = f"is not a column of {draft.files[_LOADS].name}, which lists the members"
-        draft.diagnostics.errors[:] = [
-            replace(error, problem=error.problem.replace("is not in buses.csv", listed))
-            for error in draft.diagnostics.errors
-        ]
 
 
 def set_default_base_voltage(draft: PartialScenario) -> None:

@@ -11,7 +11,8 @@ import numpy as np
 from veilgrid.grid.devices import Battery, Device
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.lindistflow import linear_flows
-from veilgrid.grid.network import Branch, Floats, Integers, Network
+from veilgrid.grid.network import Branch, Floats, Network
+from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.tables.reader import Diagnostics, Row, format_more_rows, format_names
 from veilgrid.tables.units import format_power
@@ -43,33 +44,30 @@ CUMULATIVE_LENGTH_MIN = 20
 """The number of intervals within which a real load decreases at least once."""
 BATTERY_HOURS_MAX = 500.0
 """The largest plausible duration of a battery at full power, in hours."""
+_RATINGS: Final = ("p_max_mw", "charge_max_mw", "discharge_max_mw")
 KW_ADVICE: Final = 'if the values are in kW, write power_unit = "kW" in scenario.toml'
 
 
-def check_plausible(scenario_fields: dict[str, Any], draft: PartialScenario) -> None:
-    """Report values that are wrong by orders of magnitude.
-
-    ``scenario_fields`` holds the fields of a scenario that has passed all other checks.
-    """
-    network, diagnostics = scenario_fields["network"], draft.diagnostics
-    error_count = len(diagnostics.errors)
+def check_plausible(scenario: ScenarioData, draft: PartialScenario) -> None:
+    """Report values that are wrong by orders of magnitude, once all other checks have passed."""
+    network, diagnostics = scenario.network, draft.diagnostics
     kilovolt = {bus.name: kv for bus, kv in zip(network.buses, network.nominal_kv, strict=True)}
     for line, branch in (draft.branches or ()) if draft.branch_rows else ():
         ends = kilovolt[branch.parent], kilovolt[branch.child]
         _check_branch(draft.branch_rows[line], branch, ends, network.base_mva, diagnostics)
     rows = {row.cells["device"]: row for row, _ in draft.devices}
-    for device in scenario_fields["devices"]:
-        limit = POWER_PER_KV * kilovolt[device.bus]
-        _check_device(device, rows[device.name].line, limit, scenario_fields["currency"], draft)
-        _check_window(rows[device.name], scenario_fields["horizon"], diagnostics)
-    for file, name in (("load_p_mw.csv", "load_p_mw"), ("load_q_mvar.csv", "load_q_mvar")):
-        if file in draft.files:
-            _check_loads(file, scenario_fields[name], network, draft)
-    _check_prices(scenario_fields, draft)
-    if len(diagnostics.errors) == error_count:
-        _check_voltages(scenario_fields, draft)
-        _check_low_voltage_sizes(scenario_fields, draft)
-        _check_peak_charges(scenario_fields, draft)
+    for device in scenario.devices:
+        where = f"devices.csv row {rows[device.name].line}, column"
+        _check_device(device, where, POWER_PER_KV * kilovolt[device.bus], draft)
+        _check_window(rows[device.name], where, scenario.horizon, diagnostics)
+    _check_loads("load_p_mw.csv", scenario.load_p_mw, network, draft)
+    if "load_q_mvar.csv" in draft.files:
+        _check_loads("load_q_mvar.csv", scenario.load_q_mvar, network, draft)
+    _check_prices(scenario, draft)
+    if not diagnostics.errors:
+        _check_voltages(scenario, draft)
+        _check_low_voltage_sizes(scenario, rows, draft)
+        _check_peak_charges(scenario, draft)
 
 
 def power_ceiling(device: Device, network: Network) -> float:
@@ -83,53 +81,48 @@ def power_ceiling(device: Device, network: Network) -> float:
     return max(forecast_ceiling, LOW_VOLTAGE_PEAK_MW) if is_low else POWER_PER_KV * kilovolt
 
 
-def _check_low_voltage_sizes(scenario_fields: dict[str, Any], draft: PartialScenario) -> None:
+def _check_low_voltage_sizes(
+    scenario: ScenarioData, rows: dict[str, Row], draft: PartialScenario
+) -> None:
     """Warn of loads and devices that a low-voltage network can carry but hardly ever has."""
-    network, diagnostics = scenario_fields["network"], draft.diagnostics
-    low_voltage_loads = {
-        str(bus.name): load
-        for bus, kv, load in zip(
-            network.buses, network.nominal_kv, scenario_fields["load_p_mw"], strict=True
-        )
-        if kv <= LOW_VOLTAGE_MAX_KV
-    }
+    network, diagnostics = scenario.network, draft.diagnostics
+    buses = zip(network.buses, network.nominal_kv, scenario.load_p_mw, strict=True)
+    loads = {bus.name: load for bus, kv, load in buses if kv <= LOW_VOLTAGE_MAX_KV}
     large = [
         name
-        for name, load in low_voltage_loads.items()
+        for name, load in loads.items()
         if load.mean() > LOW_VOLTAGE_MEAN_MW or load.max() > LOW_VOLTAGE_PEAK_MW
     ]
     advice = "if the numbers are kW or kWh, say so in the name of the file or column"
     if large:
-        load = low_voltage_loads[large[0]]
+        load = loads[large[0]]
         problem = (
             f"is {format_power(load.max())}, with a mean of {format_power(load.mean())}: "
             "implausibly large for a home on a low-voltage network; "
             f"this concerns {format_names(large)}"
         )
-        diagnostics.add_warning(
-            draft.cell_location("load_p_mw.csv", int(load.argmax()), large[0]), problem, advice
-        )
-    lines = {row.cells["device"]: row.line for row, _ in draft.devices}
-    powers = ("p_max_mw", "charge_max_mw", "discharge_max_mw", "available_mw", "heat_mw")
-    limits = dict.fromkeys(powers, LOW_VOLTAGE_PEAK_MW) | {
-        "energy_max_mwh": LOW_VOLTAGE_STORAGE_MWH
-    }
-    for device in (
-        device for device in scenario_fields["devices"] if device.bus in low_voltage_loads
-    ):
-        sizes = {name: float(np.max(getattr(device, name, 0.0))) for name in limits}
-        for name in [name for name in limits if limits[name] < sizes[name] < np.inf][:1]:
-            size = format_power(sizes[name]) + "h" * name.endswith("mwh")
-            problem = f"has a {name} of {size}: implausibly large for a low-voltage network"
-            diagnostics.add_warning(f"devices.csv row {lines[device.name]}", problem, advice)
+        location = draft.cell_location("load_p_mw.csv", int(load.argmax()), large[0])
+        diagnostics.add_warning(location, problem, advice)
+    limits = dict.fromkeys((*_RATINGS, "available_mw", "heat_mw"), LOW_VOLTAGE_PEAK_MW)
+    limits["energy_max_mwh"] = LOW_VOLTAGE_STORAGE_MWH
+    for device in scenario.devices:
+        for name, limit in limits.items():
+            if (
+                device.bus in loads
+                and limit < (size := np.max(getattr(device, name, 0.0))) < np.inf
+            ):
+                text = format_power(size) + "h" * name.endswith("mwh")
+                problem = f"has a {name} of {text}: implausibly large for a low-voltage network"
+                diagnostics.add_warning(
+                    f"devices.csv row {rows[device.name].line}", problem, advice
+                )
+                break
 
 
-def _check_peak_charges(scenario_fields: dict[str, Any], draft: PartialScenario) -> None:
+def _check_peak_charges(scenario: ScenarioData, draft: PartialScenario) -> None:
     """Warn if a demand charge is planned on intervals longer than those of the load readings."""
-    minutes, file = scenario_fields["horizon"].interval_minutes, draft.files["load_p_mw.csv"].name
-    charged = [
-        str(contract.bus) for contract in scenario_fields["contracts"] if contract.peak_price > 0.0
-    ]
+    minutes, file = scenario.horizon.interval_minutes, draft.files["load_p_mw.csv"].name
+    charged = [contract.bus for contract in scenario.contracts if contract.peak_price > 0.0]
     loads = draft.tables["load_p_mw.csv"].series
     if any(loads[bus].is_averaged for bus in charged if bus in loads):
         problem = f"applies to means over {minutes} minutes, which hide the shorter peaks in {file}"
@@ -144,61 +137,49 @@ def _check_branch(
     kilovolt = ends[1]
     base_ohm = kilovolt**2 / base_mva
     limit = OHM_PER_KV * kilovolt
-    for column, value in (("r_pu", branch.resistance_pu), ("x_pu", branch.reactance_pu)):
-        if value * base_ohm > limit:
-            size, advice = (
-                f"{value:g}",
-                f"per-unit = Ohm divided by {base_ohm:g}; columns r_ohm and x_ohm take Ohm",
-            )
-            if not row.cells.get(column):
-                column = f"{column[0]}_ohm" if row.cells.get(f"{column[0]}_ohm") else "length_km"
-                size, advice = row.cells.get(column, size), "check the unit"
-            diagnostics.add_error(
-                f"{where} {column}",
-                f"is {size}, that is {value * base_ohm:.4g} Ohm in a network of "
-                f"{kilovolt:g} kV; at most {limit:g} Ohm is plausible",
-                advice,
-            )
-            if column == "length_km":
-                break
-    if np.isfinite(branch.rating_mva) and branch.rating_mva > RATING_PER_KV * max(ends):
-        diagnostics.add_warning(
-            f"{where} rating_mva",
-            f"is {branch.rating_mva:g}, practically unlimited at {max(ends):g} kV",
-            "in MVA, not kVA; an empty cell is unlimited",
+    for symbol, value in (("r", branch.resistance_pu), ("x", branch.reactance_pu)):
+        if value * base_ohm <= limit:
+            continue
+        column = next(filter(row.cells.get, (f"{symbol}_pu", f"{symbol}_ohm")), "length_km")
+        size, advice = row.cells.get(column, f"{value:g}"), "check the unit"
+        if column.endswith("_pu"):
+            size = f"{value:g}"
+            advice = f"per-unit = Ohm divided by {base_ohm:g}; columns r_ohm and x_ohm take Ohm"
+        problem = (
+            f"is {size}, that is {value * base_ohm:.4g} Ohm in a network of "
+            f"{kilovolt:g} kV; at most {limit:g} Ohm is plausible"
         )
+        diagnostics.add_error(f"{where} {column}", problem, advice)
+        if column == "length_km":
+            break
+    if RATING_PER_KV * max(ends) < branch.rating_mva < np.inf:
+        problem = f"is {branch.rating_mva:g}, practically unlimited at {max(ends):g} kV"
+        advice = "in MVA, not kVA; an empty cell is unlimited"
+        diagnostics.add_warning(f"{where} rating_mva", problem, advice)
     charging = branch.charging_pu * base_mva
     if charging > CHARGING_PER_KV_SQUARED * kilovolt**2:
-        diagnostics.add_error(
-            f"{where} b_pu",
-            f"is {branch.charging_pu:g}, that is {charging:.4g} Mvar of line charging",
-            f"per-unit = Siemens times {base_ohm:g}",
-        )
+        problem = f"is {branch.charging_pu:g}, that is {charging:.4g} Mvar of line charging"
+        diagnostics.add_error(f"{where} b_pu", problem, f"per-unit = Siemens times {base_ohm:g}")
 
 
-def _check_device(
-    device: Device, line: int, limit: float, currency: str, draft: PartialScenario
-) -> None:
-    diagnostics, where = draft.diagnostics, f"devices.csv row {line}, column"
+def _check_device(device: Device, where: str, limit: float, draft: PartialScenario) -> None:
+    diagnostics = draft.diagnostics
     error_count = len(diagnostics.errors)
-    for column in ("p_min_mw", "p_max_mw", "charge_max_mw", "discharge_max_mw", "s_max_mva"):
-        value = getattr(device, column, None)
-        if value is not None and np.isfinite(value) and value > limit:
+    for column in ("p_min_mw", *_RATINGS, "s_max_mva"):
+        if limit < (value := getattr(device, column, None) or 0.0) < np.inf:
             problem = f"is {value:g} MW, more than any site has at this voltage, {limit:g} MW"
             diagnostics.add_error(f"{where} {column}", problem, KW_ADVICE)
     for column, high in (("q_per_p", 10.0), ("cop", 30.0)):
-        if abs(getattr(device, column, 0.0)) > high:
-            diagnostics.add_warning(
-                f"{where} {column}", f"is {getattr(device, column):g}, above {high:g}"
-            )
-    _check_costs(device, where, currency, diagnostics)
+        if abs(value := getattr(device, column, 0.0)) > high:
+            diagnostics.add_warning(f"{where} {column}", f"is {value:g}, above {high:g}")
+    _check_costs(device, where, draft.settings["currency"], diagnostics)
     if isinstance(device, Battery):
         _check_duration(device, where, diagnostics)
     if hasattr(device, "available_mw") and len(diagnostics.errors) == error_count:
         _check_forecast(device, limit, draft)
 
 
-def _check_window(row: Row, horizon: Horizon, diagnostics: Diagnostics) -> None:
+def _check_window(row: Row, where: str, horizon: Horizon, diagnostics: Diagnostics) -> None:
     """Warn of a device's operating window that counts intervals but may be meant in hours."""
     texts = [row.cells.get(column, "") for column in ("window_start", "window_end")]
     if horizon.interval_minutes >= 60 or horizon.minutes < 1440 or not all(map(str.isdigit, texts)):
@@ -206,29 +187,19 @@ def _check_window(row: Row, horizon: Horizon, diagnostics: Diagnostics) -> None:
     if int(texts[1]) <= 24:
         start, end = (f"{horizon.local_time(int(text)):%H:%M}" for text in texts)
         problem = f"counts intervals: the window is from {start} to {end}"
-        where = f"devices.csv row {row.line}, column window_end"
-        diagnostics.add_warning(
-            where, problem, f"write {texts[0]}:00 and {texts[1]}:00 if hours are meant"
-        )
+        advice = f"write {texts[0]}:00 and {texts[1]}:00 if hours are meant"
+        diagnostics.add_warning(f"{where} window_end", problem, advice)
 
 
 def _check_costs(device: Device, where: str, currency: str, diagnostics: Diagnostics) -> None:
     """Warn of marginal costs at full power that exceed any market price."""
-    limit = _price_limit(currency)
-    powers = ("p_max_mw", "discharge_max_mw", "charge_max_mw")
-    sizes = [getattr(device, name, 0.0) for name in powers]
-    size = max([size for size in sizes if np.isfinite(size)], default=0.0)
-    linear = float(getattr(device, "cost_linear", 0.0))
-    quadratic = float(getattr(device, "cost_quadratic", 0.0))
-    for column, value, cost in (
-        ("cost_linear", linear, abs(linear)),
-        ("cost_quadratic", quadratic, quadratic * size),
-    ):
-        if cost > limit:
+    size = max(filter(np.isfinite, (getattr(device, name, 0.0) for name in _RATINGS)), default=0.0)
+    for column, factor in (("cost_linear", 1.0), ("cost_quadratic", size)):
+        value = getattr(device, column, 0.0)
+        if (cost := abs(value) * factor) > _price_limit(currency):
             problem = f"is {value:g}, so power costs {cost:g} {currency}/MWh, above any market's"
-            diagnostics.add_warning(
-                f"{where} {column}", problem, "per MWh and MW, not per kWh or kW"
-            )
+            advice = "per MWh and MW, not per kWh or kW"
+            diagnostics.add_warning(f"{where} {column}", problem, advice)
 
 
 def _check_duration(battery: Battery, where: str, diagnostics: Diagnostics) -> None:
@@ -272,29 +243,23 @@ def _check_loads(file: str, values: Floats, network: Network, draft: PartialScen
     total = float(np.median(np.abs(values).sum(axis=0)))
     for bus, load, limit in zip(network.buses, values, limits, strict=True):
         size = np.abs(load)
-        if _looks_cumulative(load) and not _is_declared_per_row(file, str(bus.name), draft):
+        median = float(np.median(size[size > 0.0])) if np.any(size > 0.0) else 0.0
+        above = np.flatnonzero(size > limit).tolist()
+        spikes = np.flatnonzero((size > SPIKE_FACTOR * median) & (size > 0.5 * total)).tolist()
+        if _looks_cumulative(load) and not _is_declared_per_row(file, bus.name, draft):
             problem = "never decreases and starts high, like a cumulative meter reading"
             advice = "to use differences, write cumulative = true under [[load]] in scenario.toml"
-            draft.diagnostics.add_error(
-                draft.cell_location(file, 0, str(bus.name)), problem, advice
-            )
-            continue
-        above: Integers = np.flatnonzero(size > limit)
-        median_load = float(np.median(size[size > 0.0])) if np.any(size > 0.0) else 0.0
-        spikes: Integers = np.flatnonzero(
-            (size > SPIKE_FACTOR * median_load) & (size > 0.5 * total)
-        )
-        if len(above):
+            draft.diagnostics.add_error(draft.cell_location(file, 0, bus.name), problem, advice)
+        elif above:
             value = f"{load[above[0]]:g} {'Mvar' if file == 'load_q_mvar.csv' else 'MW'}"
             problem = f"is {value}, more than any site has at this voltage, {limit:g}"
-            location = draft.cell_location(file, int(above[0]), str(bus.name))
-            draft.diagnostics.add_error(
-                location, problem + format_more_rows(len(above) - 1), _unit_advice(file, draft)
-            )
-        elif median_load and 0 < len(spikes) <= 0.1 * len(load):
+            problem += format_more_rows(len(above) - 1)
+            location = draft.cell_location(file, above[0], bus.name)
+            draft.diagnostics.add_error(location, problem, _unit_advice(file, draft))
+        elif 0 < len(spikes) <= 0.1 * len(load):
             spike = format_power(load[spikes[0]])
-            problem = f"is {spike}, the bus has {format_power(median_load)} usually"
-            location = draft.cell_location(file, int(spikes[0]), str(bus.name))
+            problem = f"is {spike}, the bus has {format_power(median)} usually"
+            location = draft.cell_location(file, spikes[0], bus.name)
             draft.diagnostics.add_warning(location, problem, "check the decimal point")
 
 
@@ -318,16 +283,13 @@ def _price_limit(currency: str) -> float:
     return PRICE_MAX if currency.upper() in MAJOR_CURRENCIES else OTHER_CURRENCY_PRICE_MAX
 
 
-def _check_prices(scenario_fields: dict[str, Any], draft: PartialScenario) -> None:
-    currency, diagnostics = scenario_fields["currency"], draft.diagnostics
+def _check_prices(scenario: ScenarioData, draft: PartialScenario) -> None:
+    currency, diagnostics = scenario.currency, draft.diagnostics
     limit = _price_limit(currency)
-    for column in ("buy", "sell"):
-        prices: Floats = scenario_fields[column]
+    for column, prices in (("buy", scenario.buy), ("sell", scenario.sell)):
         median = float(np.median(np.abs(prices)))
-        is_high = (
-            (np.abs(prices) > SPIKE_FACTOR * median) & (np.abs(prices) > 1000.0) & (median > 0.0)
-        )
-        above = np.flatnonzero((np.abs(prices) > limit) | is_high)
+        threshold = min(limit, max(SPIKE_FACTOR * median, 1000.0)) if median else limit
+        above = np.flatnonzero(np.abs(prices) > threshold)
         if len(above):
             problem = f"is {prices[above[0]]:g} {currency}/MWh, the median is {median:g}"
             location = draft.cell_location("tariff.csv", int(above[0]), column)
@@ -337,22 +299,22 @@ def _check_prices(scenario_fields: dict[str, Any], draft: PartialScenario) -> No
                     f'if prices are per MWh, write price_unit = "{currency}/MWh" in scenario.toml'
                 )
             diagnostics.add_warning(location, problem + format_more_rows(len(above) - 1), advice)
-    highest = float(np.abs(scenario_fields["buy"]).max())
+    highest = float(np.abs(scenario.buy).max())
     if currency.upper() in MAJOR_CURRENCIES and 0.0 < highest < 2.0:
         problem = f"no price exceeds {highest:g} {currency}/MWh"
         advice = f'if prices are per kWh, write price_unit = "{currency}/kWh" in scenario.toml'
         diagnostics.add_warning("tariff.csv column buy", problem, advice)
-    count = np.count_nonzero(scenario_fields["sell"] > scenario_fields["buy"])
+    count = np.count_nonzero(scenario.sell > scenario.buy)
     if count:
         problem = f"is above buy in {count} intervals, in which each site trades at its own meter"
         diagnostics.add_warning("tariff.csv column sell", problem)
 
 
-def _check_voltages(scenario_fields: dict[str, Any], draft: PartialScenario) -> None:
+def _check_voltages(scenario: ScenarioData, draft: PartialScenario) -> None:
     """Reject loads that a network with these impedances cannot carry."""
-    network: Network = scenario_fields["network"]
+    network = scenario.network
     tree, base = network.tree, network.base_mva
-    active, reactive = scenario_fields["load_p_mw"] / base, scenario_fields["load_q_mvar"] / base
+    active, reactive = scenario.load_p_mw / base, scenario.load_q_mvar / base
     squared = linear_flows(tree, active, reactive).voltage_squared
     low, high = VOLTAGE_SQUARED_RANGE
     bus, interval = np.unravel_index(np.abs(squared - 1.0).argmax(), squared.shape)
@@ -364,7 +326,7 @@ def _check_voltages(scenario_fields: dict[str, Any], draft: PartialScenario) -> 
     dominant_bus = int(np.abs(shared_resistance * active[:, interval]).argmax())
     names = [str(bus.name) for bus in network.buses]
     voltage = float(np.sqrt(max(squared[bus, interval], 0.0)))
-    load = format_power(float(scenario_fields["load_p_mw"][dominant_bus, interval]))
+    load = format_power(float(scenario.load_p_mw[dominant_bus, interval]))
     unit = _unit_advice("load_p_mw.csv", draft)
     draft.diagnostics.add_error(
         draft.cell_location("load_p_mw.csv", int(interval), names[dominant_bus]),

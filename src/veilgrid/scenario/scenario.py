@@ -7,52 +7,29 @@ the result of ``importlib.resources.files``.
 
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from veilgrid.errors import Finding, ScenarioError
 from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.scenario import BUNDLED_DAY as BUNDLED_DAY
-from veilgrid.scenario._save import format_scenario
 from veilgrid.scenario.discovery import may_be_input, refers_to_table
+from veilgrid.scenario.files.branches import format_branches
+from veilgrid.scenario.files.buses import format_buses
+from veilgrid.scenario.files.contracts import format_contracts
+from veilgrid.scenario.files.devices import format_cops, format_devices
+from veilgrid.scenario.files.time_series import format_time_series
 from veilgrid.scenario.load import FILES, read_files
+from veilgrid.scenario.settings import format_settings
 from veilgrid.tables.reader import merge_repeated_findings
 
 if TYPE_CHECKING:
     import pandas as pd
 
 
-class ReadableFile(Protocol):
-    """A file of a folder."""
+class Folder(Protocol):
+    """A folder whose files have the methods of ``pathlib.Path`` for reading or writing bytes."""
 
-    def is_file(self) -> bool:
-        """Return whether the file exists and can be read."""
-        ...
-
-    def read_bytes(self) -> bytes:
-        """Return its contents."""
-        ...
-
-
-class ReadableFolder(Protocol):
-    """A folder to read from."""
-
-    def joinpath(self, name: str, /) -> ReadableFile:
-        """Return the file of that name, whether it exists or not."""
-        ...
-
-
-class WritableFile(Protocol):
-    """A file of a folder."""
-
-    def write_bytes(self, data: bytes, /) -> int:
-        """Replace its contents."""
-        ...
-
-
-class WritableFolder(Protocol):
-    """A folder to write into."""
-
-    def joinpath(self, name: str, /) -> WritableFile:
+    def joinpath(self, name: str, /) -> Any:
         """Return the file of that name, whether it exists or not."""
         ...
 
@@ -81,7 +58,7 @@ class Scenario(ScenarioData):
     @classmethod
     def read(
         cls,
-        folder: ReadableFolder,
+        folder: Folder,
         *,
         best_effort: bool = False,
         own_buses: tuple[str, ...] | None = None,
@@ -146,9 +123,18 @@ class Scenario(ScenarioData):
 
     def files(self) -> dict[str, bytes]:
         """Return the contents of the scenario's files, by file name."""
-        return {name: text.encode() for name, text in format_scenario(self).items()}
+        texts = {
+            "scenario.toml": format_settings(self),
+            "buses.csv": format_buses(self),
+            "branches.csv": format_branches(self),
+            "devices.csv": format_devices(self),
+            **format_time_series(self),
+            **format_cops(self),
+            **format_contracts(self),
+        }
+        return {name: text.encode() for name, text in texts.items()}
 
-    def write(self, folder: WritableFolder) -> None:
+    def write(self, folder: Folder) -> None:
         """Write the scenario's files into an existing folder."""
         for name, contents in self.files().items():
             folder.joinpath(name).write_bytes(contents)

@@ -1,11 +1,13 @@
 """Check that the branches form a single tree rooted at the substation."""
 
-from collections import deque
+from collections.abc import Mapping
+from typing import TypeVar
 
 from veilgrid.grid.network import Branch
 from veilgrid.tables.reader import Diagnostics, format_names
 
 FILE = "branches.csv"
+Node = TypeVar("Node")
 
 
 def check_radial(
@@ -22,43 +24,39 @@ def check_radial(
     explain them.
     """
     neighbours: dict[str, dict[str, int]] = {bus: {} for bus in buses}
-    backwards: dict[tuple[str, str], int] = {}
     component = {bus: bus for bus in buses}
+    loops = []
     for line, branch in branches:
         start, end = str(branch.parent), str(branch.child)
-        location = f"{FILE} row {line}"
         if start == end:
-            diagnostics.add_error(f"{location}, column to_bus", f"both ends are bus {start}")
+            diagnostics.add_error(f"{FILE} row {line}, column to_bus", f"both ends are bus {start}")
         elif end in neighbours[start]:
             problem = f"buses {start} and {end} are already joined in row {neighbours[start][end]}"
-            diagnostics.add_error(location, problem, "merge parallel branches into one")
+            diagnostics.add_error(f"{FILE} row {line}", problem, "merge parallel branches into one")
         elif _find_root(component, start) == _find_root(component, end):
-            loop = [*find_path(neighbours, start, end), start]
-            diagnostics.add_error(
-                location,
-                f"closes the loop {' - '.join(loop)}: the network is not radial",
-                "leave out the branch whose switch is open",
-            )
+            loops.append((line, start, end))
         else:
             neighbours[start][end] = neighbours[end][start] = line
-            backwards[end, start] = line
             component[_find_root(component, start)] = _find_root(component, end)
-    reached = {slack}
-    queue = deque([slack])
-    while queue:
-        bus = queue.popleft()
-        for other in neighbours[bus]:
-            if other not in reached:
-                reached.add(other)
-                queue.append(other)
-                if (bus, other) in backwards:
-                    diagnostics.add_error(
-                        f"{FILE} row {backwards[bus, other]}",
-                        f"bus {bus} is nearer the substation than bus {other}",
-                        "swap from_bus and to_bus",
-                    )
-    if is_complete:
-        _check_islands(buses, neighbours, reached, slack, diagnostics)
+    parent: dict[str, str] = {}
+    trees = [_grow_tree(neighbours, bus, parent) for bus in (slack, *buses) if bus not in parent]
+    for line, start, end in loops:
+        loop = " - ".join(loop_nodes(parent, start, end))
+        problem = f"closes the loop {loop}: the network is not radial"
+        advice = "leave out the branch whose switch is open"
+        diagnostics.add_error(f"{FILE} row {line}", problem, advice)
+    branch_by_line = dict(branches)
+    for bus in trees[0][1:]:
+        line = neighbours[bus][parent[bus]]
+        if branch_by_line[line].parent == bus:
+            problem = f"bus {parent[bus]} is nearer the substation than bus {bus}"
+            diagnostics.add_error(f"{FILE} row {line}", problem, "swap from_bus and to_bus")
+    for island in trees[1:] if is_complete else ():
+        diagnostics.add_error(
+            f"buses.csv row {buses[island[0]]}, column bus",
+            f"no path leads from substation {slack} to bus {format_names(island)}",
+            f"add the missing branch to {FILE}",
+        )
 
 
 def _find_root(component: dict[str, str], bus: str) -> str:
@@ -69,43 +67,28 @@ def _find_root(component: dict[str, str], bus: str) -> str:
     return bus
 
 
-def _check_islands(
-    buses: dict[str, int],
-    neighbours: dict[str, dict[str, int]],
-    reached: set[str],
-    slack: str,
-    diagnostics: Diagnostics,
-) -> None:
-    """Report each group of buses that is not connected to the substation."""
-    unreached = dict.fromkeys(bus for bus in buses if bus not in reached)
-    while unreached:
-        island = [next(iter(unreached))]
-        del unreached[island[0]]
-        for bus in island:
-            for other in neighbours[bus]:
-                if other in unreached:
-                    del unreached[other]
-                    island.append(other)
-        diagnostics.add_error(
-            f"buses.csv row {buses[island[0]]}, column bus",
-            f"no path leads from substation {slack} to bus {format_names(island)}",
-            f"add the missing branch to {FILE}",
-        )
+def _grow_tree(
+    neighbours: dict[str, dict[str, int]], root: str, parent: dict[str, str]
+) -> list[str]:
+    """Return the buses that are connected to a root, nearest first, and record their ``parent``."""
+    parent[root] = root
+    for bus in (tree := [root]):
+        children = [other for other in neighbours[bus] if other not in parent]
+        parent |= dict.fromkeys(children, bus)
+        tree += children
+    return tree
 
 
-def find_path(neighbours: dict[str, dict[str, int]], start: str, end: str) -> list[str]:
-    """Return the buses from start to end, both included; empty if no path exists."""
-    predecessor = {start: start}
-    queue = deque([start])
-    while queue and end not in predecessor:
-        bus = queue.popleft()
-        for other in neighbours[bus]:
-            if other not in predecessor:
-                predecessor[other] = bus
-                queue.append(other)
-    if end not in predecessor:
-        return []
-    route = [end]
-    while route[-1] != start:
-        route.append(predecessor[route[-1]])
-    return route[::-1]
+def path_from_root(parent: Mapping[Node, Node], node: Node) -> list[Node]:
+    """Return the path from the root of a tree, which is its own parent, to a node."""
+    path = [node]
+    while parent[path[-1]] != path[-1]:
+        path.append(parent[path[-1]])
+    return path[::-1]
+
+
+def loop_nodes(parent: Mapping[Node, Node], first: Node, second: Node) -> list[Node]:
+    """Return the nodes of the loop that a branch between two nodes of a tree closes."""
+    up, down = path_from_root(parent, first), path_from_root(parent, second)
+    shared_count = sum(a == b for a, b in zip(up, down, strict=False))
+    return [*reversed(up[shared_count:]), *down[shared_count - 1 :], first]

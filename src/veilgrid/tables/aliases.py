@@ -47,7 +47,7 @@ def normalise_spellings(
     unique.
     """
     names = list(known_names)
-    unknown = {row.cells[column] for row in table.rows}.difference(names, [""])
+    unknown = {row.cells.get(column, "") for row in table.rows}.difference(names, [""])
     if not unknown:
         return
     names_by_key: dict[str, set[str]] = {}

@@ -63,6 +63,24 @@ def parse_quantity(value: object) -> tuple[float, Unit | None]:
 
 
 @dataclass(frozen=True, slots=True)
+class NumberRange:
+    """The valid values of a number, by default all from 0 upwards, and the remedy for another."""
+
+    low: float = 0.0
+    high: float = math.inf
+    advice: str = ""
+    includes_low: bool = True
+
+    def problem(self, value: float, text: str) -> str:
+        """Return why a value, which is written as ``text``, is invalid; empty if it is valid."""
+        if self.low <= value <= self.high and (self.includes_low or value > self.low):
+            return ""
+        if self.high < math.inf:
+            return f"is {text}, must be in {self.low:g} … {self.high:g}"
+        return f"is {text}, must be {'>=' if self.includes_low else '>'} {self.low:g}"
+
+
+@dataclass(frozen=True, slots=True)
 class Numbers:
     """The numbers of a column.
 

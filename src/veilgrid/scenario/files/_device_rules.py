@@ -1,4 +1,4 @@
-"""The columns of ``devices.csv`` for windows, phases and shared equipment, and ``cop.csv``.
+"""The columns of ``devices.csv`` for windows and shared equipment, and ``cop.csv``.
 
 A *window* is the time span in which a device may run, such as the stay of a car at its charger. A
 *site* is the devices of one bus, which may share an inverter or a charger. ``draft`` holds what has
@@ -12,67 +12,43 @@ from veilgrid.errors import Interpretation
 from veilgrid.grid.devices import Battery, Device, FlexibleLoad, HeatPump
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.grid.site import ALL_PHASES, PHASES
 from veilgrid.grid.site_rules import (
     NO_SHARED_INVERTER,
     check_device_references,
     devices_by_inverter,
 )
 from veilgrid.grid.windows import MINUTES_PER_DAY, Window, windows_in
+from veilgrid.scenario.files._entries import Entry
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.timestamps import parse_time
 from veilgrid.tables.reader import (
-    Diagnostics,
-    Row,
-    Table,
-    csv_text,
     format_names,
-    format_number,
     quote_text,
     suggest_name,
 )
 
 COP_FILE: Final = "cop.csv"
 
-PHASE_SPELLINGS: Final = {
-    **{phase.lower(): phase for phase in PHASES},
-    **dict(zip("abc", PHASES, strict=True)),
-    **dict.fromkeys((ALL_PHASES, "abc", "l1l2l3", "l123", "threephase"), ALL_PHASES),
-}
-"""Accepted spellings. A digit is not among them: 3 may mean the third phase or three phases."""
-PHASE_ADVICE: Final = "write L1, L2, L3, or all for a three-phase connection"
 
-
-def read_phase(text: str) -> str | None:
-    """Return the phase that a cell names; ``None`` if it names none."""
-    return PHASE_SPELLINGS.get("".join(filter(str.isalnum, text.lower())))
-
-
-def resolve_daily_window(
-    table: Table, row: Row, values: dict[str, Any], draft: PartialScenario
-) -> None:
+def resolve_daily_window(entry: Entry, values: dict[str, Any], draft: PartialScenario) -> None:
     """Make a window whose times have no date recur daily, unless the row sets ``window_daily``."""
     horizon, start, end = draft.horizon, values.get("window_start"), values.get("window_end")
-    if row.cells["kind"] == Battery.kind and not start and not end:
+    if entry["kind"] == Battery.kind and not start and not end:
         values.pop("window_start", None)  # Some tables fill unused cells with zeros.
         values.pop("window_end", None)
         return
     if horizon is None or start is None or end is None or "window_daily" in values:
         return
-    texts = row.cells["window_start"], row.cells["window_end"]
-    if all(_is_time_of_day(text, horizon) for text in texts):
+    if all(_is_time_of_day(entry[column], horizon) for column in ("window_start", "window_end")):
         if end <= start:
             end = values["window_end"] = horizon.days_later(end, 1)
         if windows_in(horizon, start, end, is_daily=True) != (Window(start, end),):
             values["window_daily"] = True
     elif horizon.minutes >= 2 * MINUTES_PER_DAY - 60 and end <= horizon.days_later(start, 1):
-        if draft.is_recording:
-            return
-        draft.diagnostics.add_warning(
-            table.cell_location(row.line, "window_start"),
-            "the window holds only once, although the horizon has several days",
-            "times without a date, such as 17:00, or window_daily = 1 repeat it every day",
-        )
+        problem = "the window holds only once, although the horizon has several days"
+        advice = "times without a date, such as 17:00, or window_daily = 1 repeat it every day"
+        if not draft.is_recording:
+            entry.warn("window_start", problem, advice)
 
 
 def _is_time_of_day(text: str, horizon: Horizon) -> bool:
@@ -81,18 +57,13 @@ def _is_time_of_day(text: str, horizon: Horizon) -> bool:
     return ":" in text and parse_time(text, today)[0] != parse_time(text, tomorrow)[0]
 
 
-def convert_bidirectional_charger(
-    table: Table, row: Row, values: dict[str, Any], diagnostics: Diagnostics
-) -> None:
+def convert_bidirectional_charger(entry: Entry, values: dict[str, Any]) -> None:
     """Turn the values of an ``ev_charger`` that can discharge into those of a battery.
 
     Without ``energy_initial_mwh``, the energy stored in the car at its arrival is unknown. Energy
     is then counted from the arrival, so that the car feeds back only what it has charged since.
     """
-    required, location = (
-        values.pop("energy_required_mwh", 0.0),
-        table.cell_location(row.line, "discharge_max_mw"),
-    )
+    required = values.pop("energy_required_mwh", 0.0)
     if "energy_initial_mwh" in values:
         problem = "the car feeds back, so it is planned as a battery with a window"
         advice = ""
@@ -105,7 +76,7 @@ def convert_bidirectional_charger(
         problem += "; its discharge_efficiency is taken to be its charge_efficiency"
     departure = values.get("energy_initial_mwh", 0.0) + required
     values["energy_final_min_mwh"] = max(values.get("energy_final_min_mwh", 0.0), departure)
-    diagnostics.add_warning(location, problem, advice)
+    entry.warn("discharge_max_mw", problem, advice)
 
 
 def read_cops(draft: PartialScenario) -> dict[str, Floats]:
@@ -129,55 +100,39 @@ def _cop_problem(cop: float) -> str:
     return "" if 0.0 < cop <= 30.0 else f"is {cop:g}, must be above 0 and at most 30"
 
 
-def format_series(columns: Mapping[str, Floats]) -> str:
-    """Return the CSV text of a table with one row per interval."""
-    lines = zip(*(map(format_number, series.tolist()) for series in columns.values()), strict=True)
-    return csv_text(("interval", *columns), ((t, *line) for t, line in enumerate(lines)))
-
-
-def check_site_rules(table: Table, devices: Sequence[Device], draft: PartialScenario) -> None:
+def check_site_rules(
+    entries: Mapping[str, Entry], devices: Sequence[Device], draft: PartialScenario
+) -> None:
     """Check the references between devices, and report how inverters and windows are applied."""
-    line_by_device = {row.cells["device"]: row.line for row, _ in draft.devices}
     sites: dict[str, list[Device]] = {}
     for device in devices:
         sites.setdefault(device.bus, []).append(device)
     for site_devices in sites.values():
         for device, finding in check_device_references(site_devices):
-            location = table.cell_location(line_by_device[device.name], finding.where)
-            draft.diagnostics.add_error(location, finding.problem, finding.advice)
+            entries[device.name].reject(finding.where, finding.problem, finding.advice)
+        unstated = [own.name for own in site_devices if getattr(own, "inverter", None) == ""]
         for inverter, members in devices_by_inverter(site_devices).items():
-            location = table.cell_location(line_by_device[inverter.name], "kind")
-            _report_inverter(location, inverter.name, members, site_devices, draft.diagnostics)
-    for device in devices if draft.horizon and not draft.diagnostics.errors else ():
-        if getattr(device, "window_daily", False) and draft.horizon and not draft.is_recording:
-            location = table.cell_location(line_by_device[device.name], "window_end")
-            _report_cut_window(location, device, draft.horizon, draft.diagnostics)
+            _report_inverter(entries[inverter.name], [own.name for own in members], unstated)
+    if draft.horizon and not draft.diagnostics.errors and not draft.is_recording:
+        for device in devices:
+            if getattr(device, "window_daily", False):
+                _report_cut_window(entries[device.name], device, draft.horizon)
 
 
-def _report_inverter(
-    location: str,
-    name: str,
-    members: Sequence[Device],
-    site_devices: Sequence[Device],
-    diagnostics: Diagnostics,
-) -> None:
+def _report_inverter(entry: Entry, members: Sequence[str], unstated: Sequence[str]) -> None:
     """Warn where it had to be assumed which devices (``members``) are behind an inverter."""
-    unstated = [device.name for device in site_devices if getattr(device, "inverter", None) == ""]
-    if members and members[0].name in unstated:
-        problem = f"inverter {name} is taken as the hybrid inverter of "
+    name = entry["device"]
+    if members and members[0] in unstated:
+        problem = f"inverter {name} is taken as the hybrid inverter of {format_names(members)}"
         advice = f"column inverter says which devices are behind it, or {NO_SHARED_INVERTER}"
-        diagnostics.add_warning(
-            location, problem + format_names(device.name for device in members), advice
-        )
+        entry.warn("kind", problem, advice)
     elif not members and unstated:
         problem = f"inverter {name} supplies only reactive power and does not limit "
         advice = f"write {quote_text(name)} or {NO_SHARED_INVERTER} in their column inverter"
-        diagnostics.add_warning(location, problem + format_names(unstated), advice)
+        entry.warn("kind", problem + format_names(unstated), advice)
 
 
-def _report_cut_window(
-    location: str, device: Any, horizon: Horizon, diagnostics: Diagnostics
-) -> None:
+def _report_cut_window(entry: Entry, device: Any, horizon: Horizon) -> None:
     """Warn if a device's daily window reaches beyond the start or the end of the horizon."""
     windows: Sequence[Window] = device.windows(horizon)
     if any(window.length_before or window.length_after for window in windows):
@@ -186,4 +141,6 @@ def _report_cut_window(
         problem = f"the horizon cuts the daily window of {device.name}: {rule}"
         problem += "" if is_on_off else " of the energy"
         advice = "a horizon that starts outside the window plans it as a whole"
-        diagnostics.warnings.append(Interpretation(location, problem, advice))
+        entry.diagnostics.warnings.append(
+            Interpretation(entry.location("window_end"), problem, advice)
+        )

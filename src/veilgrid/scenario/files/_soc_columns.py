@@ -4,9 +4,12 @@ A column with exactly one interpretation is accepted with a warning. A state-of-
 no interpretation, or with several, is rejected by name.
 """
 
+import math
 import re
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
+from veilgrid.scenario.files._entries import Entry
+from veilgrid.tables.numbers import NumberRange
 from veilgrid.tables.reader import Diagnostics, Table, parse_number
 
 COLUMN_KEYWORDS: Final = {
@@ -18,8 +21,10 @@ COLUMN_KEYWORDS: Final = {
 
 MWH_PER_UNIT: Final = {"mwh": 1.0, "kwh": 1e-3, "wh": 1e-6}
 PERCENT_WORDS: Final = ("percent", "pct", "%")
-SOC_WORDS: Final = ("soc", "charge", "state", "level")
-FILLER_WORDS: Final = ("energy", "battery", "storage", "e", "of", "in")
+VOCABULARY: Final = frozenset(
+    ("soc", "charge", "state", "level", "energy", "battery", "storage", "e", "of", "in")
+).union(MWH_PER_UNIT, PERCENT_WORDS, *COLUMN_KEYWORDS.values())
+"""A header with any other word is ambiguous."""
 
 
 class SocColumn(NamedTuple):
@@ -39,6 +44,20 @@ class SocColumn(NamedTuple):
     factor: float
     is_fraction: bool
 
+    def describe(self) -> str:
+        """Return the standard column and the conversion, for a warning."""
+        if not self.is_fraction:
+            return self.column if self.factor == 1.0 else f"{self.column}, times {self.factor:g}"
+        relation = ", in per cent of" if self.factor < 1.0 else " /"
+        return f"{self.column}{relation} energy_max_mwh"
+
+    def read(self, entry: Entry, name: str, values: dict[str, Any]) -> None:
+        """Add the energy in a battery's cell of the column ``name`` to its ``values``."""
+        value = entry.numbers({name: NumberRange(low=-math.inf)}).get(name, math.nan)
+        size = values.get("energy_max_mwh", math.nan) if self.is_fraction else 1.0
+        if not math.isnan(energy := value * self.factor * size):
+            values[self.column] = energy
+
 
 def find_soc_columns(
     table: Table, known_columns: tuple[str, ...], diagnostics: Diagnostics
@@ -56,51 +75,26 @@ def find_soc_columns(
             mentions_soc or (candidates and set(words) & set(MWH_PER_UNIT))
         ):
             continue
-        location, interpretation = (
-            f"{table.file} row {table.header_line}, column {name}",
-            _interpret(table, name, words, candidates),
-        )
+        location = table.cell_location(table.header_line, name)
+        interpretation = _interpret(table, name, words, candidates)
         interpretations[name] = None
         if isinstance(interpretation, str):
             advice = "write energy_min_mwh, energy_initial_mwh or energy_final_min_mwh, in MWh"
             diagnostics.add_error(location, interpretation, advice)
         elif interpretation.column in present:
-            diagnostics.add_error(
-                location,
-                f"duplicates column {interpretation.column}",
-                "leave one of them out",
-            )
+            problem = f"duplicates column {interpretation.column}"
+            diagnostics.add_error(location, problem, "leave one of them out")
         else:
-            diagnostics.add_warning(
-                location,
-                f"is taken as {interpretation.column}{_describe_conversion(interpretation)}",
-            )
+            diagnostics.add_warning(location, f"is taken as {interpretation.describe()}")
             present.add(interpretation.column)
             interpretations[name] = interpretation
     return interpretations
 
 
-def _describe_conversion(interpretation: SocColumn) -> str:
-    if interpretation.is_fraction:
-        return (
-            ", in per cent of energy_max_mwh"
-            if interpretation.factor < 1.0
-            else " / energy_max_mwh"
-        )
-    return "" if interpretation.factor == 1.0 else f", times {interpretation.factor:g}"
-
-
 def _interpret(table: Table, name: str, words: list[str], candidates: list[str]) -> SocColumn | str:
     """Return the interpretation of a column, or the reason why it is ambiguous."""
-    vocabulary = (
-        *MWH_PER_UNIT,
-        *PERCENT_WORDS,
-        *SOC_WORDS,
-        *FILLER_WORDS,
-        *sum(COLUMN_KEYWORDS.values(), ()),
-    )
     units = [MWH_PER_UNIT[token] for token in words if token in MWH_PER_UNIT]
-    if len(candidates) != 1 or len(units) > 1 or not set(words) <= set(vocabulary):
+    if len(candidates) != 1 or len(units) > 1 or not VOCABULARY.issuperset(words):
         return "looks like a state of charge, but its meaning is ambiguous"
     if units:
         return SocColumn(candidates[0], units[0], is_fraction=False)

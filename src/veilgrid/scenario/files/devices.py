@@ -17,28 +17,22 @@ from veilgrid.grid.network import BusId
 from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.scenario.files._device_rules import (
     COP_FILE,
-    PHASE_ADVICE,
     check_site_rules,
     convert_bidirectional_charger,
-    format_series,
     read_cops,
-    read_phase,
     resolve_daily_window,
 )
-from veilgrid.scenario.files._soc_columns import SocColumn, find_soc_columns
+from veilgrid.scenario.files._entries import BusNames, Entry, format_columns, format_series
+from veilgrid.scenario.files._soc_columns import find_soc_columns
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.timestamps import interval_at
 from veilgrid.tables.aliases import DEVICE_SYNONYMS, normalise_spellings
 from veilgrid.tables.reader import (
-    Diagnostics,
     Row,
     Table,
     check_unknown_columns,
-    csv_text,
-    format_number,
     parse_number,
     quote_text,
-    suggest_name,
 )
 from veilgrid.tables.units import rewrite_in_kilo
 
@@ -93,6 +87,12 @@ RULE_COLUMNS = (
 KNOWN_COLUMNS = (*DEVICE_COLUMNS, *EXTRA_DEVICE_COLUMNS, *RULE_COLUMNS)
 SPARSE_COLUMNS = ("energy_min_mwh", "can_be_off")
 """The optional columns that are written only if a device uses them."""
+_BLANK_DEFAULTS = (
+    ("ev_charger", "p_min_mw"),
+    ("heat_pump", "p_min_mw"),
+    ("battery", "loss_per_hour"),
+)
+"""The defaults that are written as empty cells, as earlier versions wrote them."""
 OPTIONAL_DEVICE_FILES = (COP_FILE,)
 YES_OR_NO = {"1": True, "yes": True, "true": True, "0": False, "no": False, "false": False}
 SERIES_OF_KIND = {"pv": "available_mw", "wind": "available_mw", "heat_pump": "heat_mw"}
@@ -122,55 +122,41 @@ def _row_fields(row: Row) -> dict[str, "dataclasses.Field[Any]"]:
 
 def read_device_rows(draft: PartialScenario) -> None:
     """Read the rows of ``devices.csv`` and report every error."""
-    diagnostics, known_columns = draft.diagnostics, KNOWN_COLUMNS
-    table = draft.read_entity_table("devices.csv", known_columns[:3], known_columns[3:])
+    table = draft.read_entity_table("devices.csv", KNOWN_COLUMNS[:3], KNOWN_COLUMNS[3:])
     if table is None:
         return
     draft.devices_table = table
-    soc_columns = find_soc_columns(table, known_columns, diagnostics)
+    diagnostics, buses = draft.diagnostics, BusNames(draft)
+    soc_columns = find_soc_columns(table, KNOWN_COLUMNS, diagnostics)
     # A column that only resembles a rule column, such as charger_type, is not an error.
     rules = [column for column in RULE_COLUMNS if column in table.header]
-    check_unknown_columns(
-        table, (*DEVICE_COLUMNS, *EXTRA_DEVICE_COLUMNS, *rules, *soc_columns), diagnostics
-    )
+    known = (*DEVICE_COLUMNS, *EXTRA_DEVICE_COLUMNS, *rules, *soc_columns)
+    check_unknown_columns(table, known, diagnostics)
     normalise_spellings(table, "kind", DEVICE_KINDS, diagnostics, DEVICE_SYNONYMS)
-    bus_names = None if draft.buses is None else {str(bus.name) for bus in draft.buses}
-    normalise_spellings(table, "bus", bus_names or (), diagnostics)
-    first_line: dict[str, int] = {}
+    normalise_spellings(table, "bus", buses, diagnostics)
+    lines: dict[str, int] = {}
     missing_columns: dict[str, str] = {}
     for row in table.rows:
-        name, bus, kind = (row.cells[column] for column in ("device", "bus", "kind"))
-        if not name:
-            diagnostics.add_error(table.cell_location(row.line, "device"), "is empty")
-        elif name == "interval":
-            diagnostics.add_error(table.cell_location(row.line, "device"), "'interval' is reserved")
-        elif name in first_line:
-            problem = f"device {name} is already in row {first_line[name]}"
-            diagnostics.add_error(table.cell_location(row.line, "device"), problem)
-        if bus_names is not None and bus not in bus_names:
-            problem = f"bus {bus} is not in buses.csv" if bus else "is empty"
-            diagnostics.add_error(
-                table.cell_location(row.line, "bus"),
-                problem,
-                suggest_name(bus, bus_names) if bus else "",
-            )
-        if kind not in DEVICE_KINDS:
-            advice = suggest_name(kind, DEVICE_KINDS) or f"one of {', '.join(DEVICE_KINDS)}"
-            problem = f"is {quote_text(row.cells.original('kind'))}, not a kind of device"
-            diagnostics.add_error(table.cell_location(row.line, "kind"), problem, advice)
+        entry = Entry(table, row, diagnostics)
+        is_new = entry.claim_name("device", lines, reserved=("interval",))
+        buses.check(entry["bus"], entry.location("bus"))
+        if not entry.check_kind(DEVICE_KINDS, "device"):
             continue
-        values = _device_values(table, row, kind, missing_columns, draft)
-        for column, interpretation in soc_columns.items():
-            if interpretation is not None:
-                _read_soc_cell(table, row, column, interpretation, values, diagnostics)
-        resolve_daily_window(table, row, values, draft)
-        if _model_kind(row) != kind:
-            convert_bidirectional_charger(table, row, values, diagnostics)
-        if name and name not in first_line:
+        values = _device_values(entry, missing_columns, draft.horizon)
+        used = {*_row_fields(row), *(soc_columns if _model_kind(row) == Battery.kind else ())}
+        for column in known[3:]:
+            if column not in used and entry[column] and parse_number(entry[column])[0] != 0.0:
+                problem = f"is {row.cells.original(column)}, a {entry['kind']} does not use it"
+                entry.warn(column, problem)
+            elif column in used and (soc_column := soc_columns.get(column)):
+                soc_column.read(entry, column, values)
+        resolve_daily_window(entry, values, draft)
+        if _model_kind(row) != entry["kind"]:
+            convert_bidirectional_charger(entry, values)
+        if is_new:
             draft.devices.append((row, values))
-        first_line.setdefault(name, row.line)
     for column, kind in missing_columns.items():
-        location = f"{table.file} row {table.header_line}, column {column}"
+        location = table.cell_location(table.header_line, column)
         problem = f"is missing, a {kind} needs it"
         diagnostics.errors.append(MissingValue(location, problem, column=column, kind=kind))
 
@@ -199,83 +185,31 @@ def _parse_cell(
 
 
 def _device_values(
-    table: Table, row: Row, kind: str, missing_columns: dict[str, str], draft: PartialScenario
+    entry: Entry, missing_columns: dict[str, str], horizon: Horizon | None
 ) -> dict[str, Any]:
     """Read the values of one device. Absent required columns go to ``missing_columns``."""
-    diagnostics, fields, values = draft.diagnostics, _row_fields(row), dict[str, Any]()
-    for column, field in fields.items():
-        has_default = field.default is not dataclasses.MISSING
-        if column not in row.cells:
-            if not has_default:
-                missing_columns.setdefault(column, kind)
+    kind, values = entry["kind"], dict[str, Any]()
+    for column, field in _row_fields(entry.row).items():
+        if not entry[column] and field.default is not dataclasses.MISSING:
             continue
-        text, location = row.cells[column], table.cell_location(row.line, column)
-        if not text:
-            if not has_default:
-                problem = f"is empty, a {kind} needs it"
-                diagnostics.errors.append(
-                    MissingValue(location, problem, column=column, kind=kind, line=row.line)
-                )
-            continue
-        if field.type is str:
-            original = row.cells.original(column)
-            values[column] = read_phase(original) if column == "phase" else original
-            if values[column] is None:
-                diagnostics.add_error(location, f"is {quote_text(original)}", PHASE_ADVICE)
-                del values[column]
-            continue
-        earliest = values.get("window_start", -1) + 1
-        value, problem, advice = _parse_cell(text, field.type, draft.horizon, earliest)
-        if problem:
-            diagnostics.add_error(location, problem, advice)
+        if column not in entry.row.cells:
+            missing_columns.setdefault(column, kind)
+        elif not entry[column]:
+            location, problem = entry.location(column), f"is empty, a {kind} needs it"
+            error = MissingValue(location, problem, column=column, kind=kind, line=entry.row.line)
+            entry.diagnostics.errors.append(error)
+        elif field.type is str:
+            values[column] = (
+                entry.phase() if column == "phase" else entry.row.cells.original(column)
+            )
         else:
-            values[column] = value
-    _report_unused(table, row, diagnostics)
-    return values
-
-
-def _report_unused(table: Table, row: Row, diagnostics: Diagnostics) -> None:
-    """Report the cells of a row that its kind of device does not read."""
-    fields, kind = _row_fields(row), row.cells["kind"]
-    for column in (*DEVICE_COLUMNS[3:], *EXTRA_DEVICE_COLUMNS):
-        text = row.cells.get(column, "")
-        value, problem = parse_number(text) if text else (0.0, "")
-        if column not in fields and (problem or value != 0.0):
-            location = table.cell_location(row.line, column)
-            if problem and ":" not in text:
-                diagnostics.add_error(location, problem)
+            earliest = values.get("window_start", -1) + 1
+            value, problem, advice = _parse_cell(entry[column], field.type, horizon, earliest)
+            if problem:
+                entry.reject(column, problem, advice)
             else:
-                diagnostics.add_warning(
-                    location, f"is {row.cells.original(column)}, a {kind} does not use it"
-                )
-    for column in RULE_COLUMNS:
-        if column not in fields and row.cells.get(column, "") not in ("", "0"):
-            problem = f"is {row.cells.original(column)}, a {kind} does not use it"
-            diagnostics.add_warning(table.cell_location(row.line, column), problem)
-
-
-def _read_soc_cell(
-    table: Table,
-    row: Row,
-    column: str,
-    interpretation: SocColumn,
-    values: dict[str, Any],
-    diagnostics: Diagnostics,
-) -> None:
-    """Read a battery's energy from an alternative state-of-charge column."""
-    text, location = row.cells[column], table.cell_location(row.line, column)
-    if not text:
-        return
-    value, problem = parse_number(text)
-    if _model_kind(row) != Battery.kind:
-        original, kind = row.cells.original(column), row.cells["kind"]
-        diagnostics.add_warning(location, f"is {original}, a {kind} does not use it")
-    elif problem:
-        diagnostics.add_error(location, problem)
-    elif not interpretation.is_fraction:
-        values[interpretation.column] = value * interpretation.factor
-    elif "energy_max_mwh" in values:
-        values[interpretation.column] = value * interpretation.factor * values["energy_max_mwh"]
+                values[column] = value
+    return values
 
 
 def build_devices(draft: PartialScenario) -> list[Device]:
@@ -284,6 +218,9 @@ def build_devices(draft: PartialScenario) -> list[Device]:
     if table is None or horizon is None:
         return []
     cops = read_cops(draft)
+    entries = {
+        row.cells["device"]: Entry(table, row, draft.diagnostics) for row, _ in draft.devices
+    }
     for row, values in draft.devices:
         name, kind = row.cells["device"], _model_kind(row)
         fields = _fields(kind)
@@ -296,17 +233,16 @@ def build_devices(draft: PartialScenario) -> list[Device]:
             arguments[series] = draft.series.get(series, {}).get(name, zeros)
         device: Device = DEVICE_KINDS[kind](name=name, bus=BusId(row.cells["bus"]), **arguments)
         errors = list(device.validate(horizon))
-        if not errors and not getattr(draft, "is_best_effort", False):
+        if not errors and not draft.is_best_effort:
             errors = list(device.unmet_requirements(horizon))
         for error in errors:
             location = table.cell_location(row.line, error.where)
             if error.where == series:
                 location = f"{series}.csv column {name}"
-            draft.diagnostics.add_error(
-                location, _describe_in_file_units(table, row, error), error.advice
-            )
+            problem = _describe_in_file_units(table, row, error)
+            draft.diagnostics.add_error(location, problem, error.advice)
         devices.append(device)
-    check_site_rules(table, devices, draft)
+    check_site_rules(entries, devices, draft)
     return devices
 
 
@@ -327,26 +263,10 @@ def _is_set(device: Device, column: str) -> bool:
     return field is not None and bool(getattr(device, column) != field.default)
 
 
-def _is_blank_by_default(device: Device, column: str) -> bool:
-    """Return whether a default is written as an empty cell, as earlier versions wrote it."""
-    kinds = {
-        "p_min_mw": (ElectricVehicleCharger.kind, HeatPump.kind),
-        "loss_per_hour": (Battery.kind,),
-    }
-    return column in RULE_COLUMNS or device.kind in kinds.get(column, ())
-
-
-def _is_written(device: Device, column: str) -> bool:
-    if column in SPARSE_COLUMNS or _is_blank_by_default(device, column):
-        return _is_set(device, column)
-    return getattr(device, column, None) is not None
-
-
-def _format_cell(device: Device, column: str) -> str:
-    if _is_blank_by_default(device, column) and not _is_set(device, column):
-        return ""
-    value = getattr(device, column, None)
-    return value if isinstance(value, str) else format_number(value)
+def _cell(device: Device, column: str) -> Any:
+    """Return a device's value in a column, or ``None`` for an empty cell."""
+    omits_default = column in RULE_COLUMNS or (device.kind, column) in _BLANK_DEFAULTS
+    return None if omits_default and not _is_set(device, column) else getattr(device, column, None)
 
 
 def format_cops(scenario: ScenarioData) -> dict[str, str]:
@@ -364,19 +284,12 @@ def format_devices(scenario: ScenarioData) -> str:
         problem = "is a custom device, which a table cannot describe"
         advice = "save the scenario without it, and add it in Python after reading"
         raise InputError([Finding(f"device {name}", problem, advice) for name in custom])
-    extra_columns = [
-        column
-        for column in (*EXTRA_DEVICE_COLUMNS, *RULE_COLUMNS)
-        if any(_is_written(device, column) for device in devices)
-    ]
-    columns = (*DEVICE_COLUMNS, *extra_columns)
-    rows = (
-        (
-            device.name,
-            device.bus,
-            device.kind,
-            *(_format_cell(device, column) for column in columns[3:]),
-        )
-        for device in devices
-    )
-    return csv_text(columns, rows)
+    columns = {"device": [device.name for device in devices]}
+    for column in KNOWN_COLUMNS[1:]:
+        cells = [_cell(device, column) for device in devices]
+        is_used = any(cell is not None for cell in cells)
+        if column in SPARSE_COLUMNS:
+            is_used = any(_is_set(device, column) for device in devices)
+        if is_used or column in DEVICE_COLUMNS:
+            columns[column] = cells
+    return format_columns(columns)
