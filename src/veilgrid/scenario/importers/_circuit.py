@@ -8,12 +8,18 @@ table, so that a scenario has exactly the network that pandapower computes with.
 import cmath
 import math
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
+from itertools import compress
 from typing import Any
 
 import numpy as np
 
+from veilgrid.scenario.importers._elements import (
+    Element,
+    active_elements,
+    all_elements,
+)
 from veilgrid.tables.reader import Diagnostics
 
 BASE_MVA = 1.0
@@ -77,17 +83,6 @@ class PiBranch:
             start_voltage / cmath.rect(self.ratio, math.radians(self.shift_degree)) - end_voltage
         )
 
-    def end_powers(self, start_voltage: complex, end_voltage: complex) -> tuple[complex, complex]:
-        """Return the complex power that enters at each end at the given voltages, in MVA."""
-        current = self.series_current(start_voltage, end_voltage)
-        rotation = cmath.rect(self.ratio, -math.radians(self.shift_degree))
-        start_current = current / rotation + self.shunts[0] * start_voltage
-        end_current = self.shunts[1] * end_voltage - current
-        return (
-            start_voltage * start_current.conjugate() * BASE_MVA,
-            end_voltage * end_current.conjugate() * BASE_MVA,
-        )
-
 
 @dataclass(frozen=True, kw_only=True)
 class Circuit:
@@ -117,36 +112,22 @@ class Circuit:
     voltage: dict[int, complex]
     is_solved: bool
 
+    def end_powers(self, branch: PiBranch) -> list[tuple[int, complex]]:
+        """Return both nodes of a branch with the complex power that enters it there, in MVA."""
+        start_voltage, end_voltage = self.voltage[branch.start], self.voltage[branch.end]
+        current = branch.series_current(start_voltage, end_voltage)
+        rotation = cmath.rect(branch.ratio, -math.radians(branch.shift_degree))
+        start_current = current / rotation + branch.shunts[0] * start_voltage
+        end_current = branch.shunts[1] * end_voltage - current
+        return [
+            (branch.start, start_voltage * start_current.conjugate() * BASE_MVA),
+            (branch.end, end_voltage * end_current.conjugate() * BASE_MVA),
+        ]
 
-def active_elements(net: Any, table: str) -> Iterator[tuple[int, dict[str, Any]]]:
-    """Yield index and cells of the elements in service of one table."""
-    for index, row in all_elements(net, table):
-        if bool(row.get("in_service", True)):
-            yield index, row
-
-
-def all_elements(net: Any, table: str) -> Iterator[tuple[int, dict[str, Any]]]:
-    """Yield index and cells of all elements of one table."""
-    frame = net.get(table)
-    if frame is None or not len(frame):
-        return
-    for index, row in zip(frame.index.tolist(), frame.to_dict("records"), strict=True):
-        yield int(index), row
-
-
-def number_in(row: dict[str, Any], key: str, default: float) -> float:
-    """Return a number from a row, or the default if it is absent or not finite."""
-    try:
-        number = float(row.get(key, default))
-    except (TypeError, ValueError):
-        return default
-    return number if math.isfinite(number) else default
-
-
-def element_label(table: str, index: int, row: dict[str, Any]) -> str:
-    """Return a label by which the user can find an element in the net."""
-    name = row.get("name")
-    return f"{table} {index}" + (f" ({name})" if isinstance(name, str) and name else "")
+    def format_path(self, nodes: Iterable[int]) -> str:
+        """Name some nodes for a message, each by its first bus."""
+        names = {node: f"bus {bus}" for bus, node in sorted(self.node_of.items(), reverse=True)}
+        return " - ".join(names.get(node) or self.auxiliary_nodes[node] for node in nodes)
 
 
 def solve_circuit(net: Any, diagnostics: Diagnostics) -> Circuit | None:
@@ -164,13 +145,12 @@ def solve_circuit(net: Any, diagnostics: Diagnostics) -> Circuit | None:
         problem = "pandapower's power flow does not converge for this net"
         diagnostics.add_warning("net", problem, "its loads may be more than the network can carry")
     except PANDAPOWER_ERRORS as error:
-        diagnostics.add_error(
-            "net", f"pandapower cannot compute it: {str(error) or type(error).__name__}"
-        )
+        cause = str(error) or type(error).__name__
+        diagnostics.add_error("net", f"pandapower cannot compute it: {cause}")
         return None
     ppc, lookups = net._ppc, net._pd2ppc_lookups
     has_supply = ppc["bus"][:, 1] != OUT_OF_SERVICE
-    node_by_bus = {bus: int(lookups["bus"][bus]) for bus, _ in active_elements(net, "bus")}
+    node_by_bus = {bus.index: int(lookups["bus"][bus.index]) for bus in active_elements(net, "bus")}
     node_of = {bus: node for bus, node in node_by_bus.items() if node >= 0 and has_supply[node]}
     branches = _read_branches(net, ppc, has_supply)
     bus_nodes = set(node_of.values())
@@ -180,17 +160,15 @@ def solve_circuit(net: Any, diagnostics: Diagnostics) -> Circuit | None:
         for end in (branch.start, branch.end)
         if end not in bus_nodes
     }
+    nodes = {node: ppc["bus"][node] for node in (*bus_nodes, *auxiliary_nodes)}
     admittance = (ppc["bus"][:, 4] + 1j * ppc["bus"][:, 5]) / BASE_MVA
     return Circuit(
         node_of=node_of,
-        nominal_kv={node: float(ppc["bus"][node, 9]) for node in (*bus_nodes, *auxiliary_nodes)},
+        nominal_kv={node: float(row[9]) for node, row in nodes.items()},
         branches=branches,
         shunts={node: complex(admittance[node]) for node in bus_nodes if admittance[node]},
         auxiliary_nodes=auxiliary_nodes,
-        voltage={
-            node: cmath.rect(ppc["bus"][node, 7], math.radians(ppc["bus"][node, 8]))
-            for node in (*bus_nodes, *auxiliary_nodes)
-        },
+        voltage={node: cmath.rect(row[7], math.radians(row[8])) for node, row in nodes.items()},
         is_solved=is_solved,
     )
 
@@ -202,7 +180,7 @@ def _read_branches(net: Any, ppc: dict[str, Any], has_supply: Any) -> list[PiBra
     branch_table = np.real(ppc["branch"])
     scale = float(ppc["baseMVA"]) / BASE_MVA
     branches = []
-    for row, (name, rating) in _branch_labels(net).items():
+    for row, element, winding in _branch_elements(net):
         entry = branch_table[row]
         start, end = int(entry[idx_brch.F_BUS]), int(entry[idx_brch.T_BUS])
         if not (entry[idx_brch.BR_STATUS] and has_supply[start] and has_supply[end]):
@@ -220,53 +198,42 @@ def _read_branches(net: Any, ppc: dict[str, Any], has_supply: Any) -> list[PiBra
         ratio = float(entry[idx_brch.TAP]) or 1.0
         branches.append(
             PiBranch(
-                names=(name,),
+                names=(element.label,),
                 start=start,
                 end=end,
                 ratio=ratio,
                 series_admittance=scale / impedance,
                 shunts=(scale * start_shunt / ratio**2, scale * end_shunt),
                 shift_degree=float(entry[idx_brch.SHIFT]),
-                rating_mva=rating,
+                rating_mva=_rating(net, element, winding),
             )
         )
     return branches
 
 
-def _branch_labels(net: Any) -> dict[int, tuple[str, float]]:
-    """Return the label and the rating in MVA of each row of the internal branch table."""
+def _branch_elements(net: Any) -> Iterator[tuple[int, Element, int]]:
+    """Yield each row of the internal branch table, its element and the number of its winding."""
     row_ranges = net._pd2ppc_lookups["branch"]
-    labels: dict[int, tuple[str, float]] = {}
-    for table in ("line", "trafo", "trafo3w", "impedance", "switch"):
-        if table not in row_ranges:
-            continue
+    for table in filter(
+        row_ranges.__contains__, ("line", "trafo", "trafo3w", "impedance", "switch")
+    ):
         elements = list(all_elements(net, table))
         if table == "switch":
-            has_impedance = np.asarray(net._impedance_bb_switches, dtype=bool)
-            elements = [
-                element
-                for element, is_branch in zip(elements, has_impedance, strict=True)
-                if is_branch
-            ]
-        first, last = (int(bound) for bound in row_ranges[table])
-        for row in range(first, last):
-            winding, position = divmod(row - first, len(elements))
-            index, cells = elements[position]
-            labels[row] = (element_label(table, index, cells), _rating(net, table, cells, winding))
-    return labels
+            elements = list(compress(elements, net._impedance_bb_switches))
+        for offset, row in enumerate(range(*map(int, row_ranges[table]))):
+            winding, position = divmod(offset, len(elements))
+            yield row, elements[position], winding
 
 
-def _rating(net: Any, table: str, row: dict[str, Any], winding: int) -> float:
+def _rating(net: Any, element: Element, winding: int) -> float:
     """Return a branch's rating in MVA at nominal voltage, or infinity if none is given."""
-    derating = number_in(row, "df", 1.0) * number_in(row, "max_loading_percent", 100.0) / 100.0
-    derating *= number_in(row, "parallel", 1.0)
+    derating = element.number("df", 1.0) * element.number("max_loading_percent", 100.0) / 100.0
+    derating *= element.number("parallel", 1.0)
     rating_mva = 0.0
-    if table == "line":
-        current = number_in(row, "max_i_ka", 0.0)
-        kilovolt = float(net.bus.vn_kv.at[row["from_bus"]])
-        rating_mva = math.sqrt(3.0) * kilovolt * current if current < CURRENT_MAX_KA else 0.0
-    elif table == "trafo":
-        rating_mva = number_in(row, "sn_mva", 0.0)
-    elif table == "trafo3w":
-        rating_mva = number_in(row, f"sn_{('hv', 'mv', 'lv')[winding]}_mva", 0.0)
+    if element.table == "line" and (current := element.number("max_i_ka")) < CURRENT_MAX_KA:
+        rating_mva = math.sqrt(3.0) * float(net.bus.vn_kv.at[element.row["from_bus"]]) * current
+    elif element.table == "trafo":
+        rating_mva = element.number("sn_mva")
+    elif element.table == "trafo3w":
+        rating_mva = element.number(f"sn_{('hv', 'mv', 'lv')[winding]}_mva")
     return rating_mva * derating if rating_mva * derating > 0.0 else math.inf

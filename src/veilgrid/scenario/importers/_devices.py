@@ -2,23 +2,20 @@
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
 
 from veilgrid.grid.devices import Battery, Device, Generator, Photovoltaic, Wind
 from veilgrid.grid.network import BusId, Floats
-from veilgrid.scenario.importers._circuit import active_elements, element_label, number_in
-from veilgrid.scenario.importers._costs import CostTable, MarginalCost
-from veilgrid.scenario.importers._network import ImportedNetwork, is_slack
-from veilgrid.scenario.importers._opf import (
-    ACTIVE_LIMITS,
-    is_dispatched,
-    is_prepared_for_opf,
-    omitted_columns,
-    stated_limit,
+from veilgrid.scenario.importers._costs import Costs, MarginalCost
+from veilgrid.scenario.importers._elements import (
+    Element,
+    active_elements,
 )
+from veilgrid.scenario.importers._network import ImportedNetwork
+from veilgrid.scenario.importers._opf import is_dispatched, is_prepared_for_opf, omitted_columns
 from veilgrid.tables.reader import Diagnostics, format_names
 
 Profiles = Mapping[tuple[str, str], Mapping[int, Floats]]
@@ -60,6 +57,7 @@ SIMPLIFICATIONS = {
 """The warning for each table whose elements a scenario can represent only approximately."""
 
 
+@dataclass
 class ElementConverter:
     """The converter for the elements that are connected to one network of a net.
 
@@ -67,55 +65,54 @@ class ElementConverter:
 
     Attributes
     ----------
+    generator_cost, state_of_charge
+        As in :class:`~veilgrid.scenario.importers.pandapower.ImportOptions`.
     load_p_mw, load_q_mvar : (bus, interval)
         The loads, which are complete after :meth:`build_devices` has been called. They include the
         reactive power of generation, so that it is unaffected by curtailment, as in pandapower.
     """
 
-    def __init__(
-        self,
-        net: Any,
-        imported: ImportedNetwork,
-        profiles: Profiles,
-        interval_count: int,
-        state_of_charge: float | None,
-        diagnostics: Diagnostics,
-    ) -> None:
-        self.net, self.imported, self.profiles = net, imported, profiles
-        self.state_of_charge = state_of_charge
-        self.interval_count, self.diagnostics = interval_count, diagnostics
-        self.row_of = {bus.name: row for row, bus in enumerate(imported.network.buses)}
-        shape = (len(self.row_of), interval_count)
-        self.load_p_mw, self.load_q_mvar = np.zeros(shape), np.zeros(shape)
-        self.warnings: dict[tuple[str, str], list[str]] = {}
-        self.is_prepared_for_opf = is_prepared_for_opf(net)
+    net: Any
+    imported: ImportedNetwork
+    profiles: Profiles
+    interval_count: int
+    costs: Costs
+    generator_cost: float | None
+    state_of_charge: float | None
 
-    def build_devices(self, costs: CostTable) -> list[Device]:
+    def __post_init__(self) -> None:
+        self.row_of = {bus.name: row for row, bus in enumerate(self.imported.network.buses)}
+        shape = (len(self.row_of), self.interval_count)
+        self.load_p_mw, self.load_q_mvar = np.zeros(shape), np.zeros(shape)
+        self._is_prepared_for_opf = is_prepared_for_opf(self.net)
+        self._warnings: dict[tuple[str, str], list[str]] = {}
+        # The columns of the optimal power flow that the present element's device represents.
+        self._represented: set[str] = set()
+
+    def build_devices(self, diagnostics: Diagnostics) -> list[Device]:
         """Build the generators and batteries, and add all consumption to the loads."""
+        converters = {
+            **dict.fromkeys(("load", "asymmetric_load", "motor"), self._convert_load),
+            **dict.fromkeys(("ward", "xward"), self._convert_ward),
+            **dict.fromkeys(("sgen", "asymmetric_sgen"), self._convert_static_generator),
+            "gen": self._convert_generator,
+            "storage": self._convert_storage,
+            "ext_grid": self._convert_external_grid,
+        }
         devices: list[Device] = []
-        for table, build in (
-            *((table, self._convert_load) for table in ("load", "asymmetric_load", "motor")),
-            *((table, self._convert_ward) for table in ("ward", "xward")),
-            *((table, self._convert_static_generator) for table in ("sgen", "asymmetric_sgen")),
-            ("gen", self._convert_generator),
-            ("storage", self._convert_storage),
-            ("ext_grid", self._convert_external_grid),
-        ):
-            for index, row in active_elements(self.net, table):
-                bus = self.imported.bus_of.get(int(row["bus"]))
-                if bus is None:
-                    continue
-                if table in SIMPLIFICATIONS:
-                    self._warn(table, SIMPLIFICATIONS[table], index, row)
-                element = _Element(table, index, row, bus)
-                devices += build(element, costs)
-                if omitted := omitted_columns(table, row, element.imported):
-                    problem = f"not imported from the optimal power flow: {', '.join(omitted)}"
-                    self._warn(table, problem, index, row)
-        devices += self._add_residual_power()
-        for (table, problem), names in self.warnings.items():
-            self.diagnostics.add_warning(f"table {table}", f"{format_names(names)}: {problem}")
-        return devices
+        for element in active_elements(self.net, *converters):
+            if element.bus not in self.imported.bus_of:
+                continue
+            if element.table in SIMPLIFICATIONS:
+                self._warn(element, SIMPLIFICATIONS[element.table])
+            self._represented.clear()
+            if device := converters[element.table](element):
+                devices.append(device)
+            if omitted := ", ".join(omitted_columns(element, self._represented)):
+                self._warn(element, f"not imported from the optimal power flow: {omitted}")
+        for (table, problem), names in self._warnings.items():
+            diagnostics.add_warning(f"table {table}", f"{format_names(names)}: {problem}")
+        return devices + self._add_residual_power()
 
     def _add_residual_power(self) -> list[Device]:
         """Add the buses' fixed residual power to the loads, and any surplus as a generator.
@@ -134,267 +131,189 @@ class ElementConverter:
                 devices.append(Generator(name=name, bus=bus, p_min_mw=fixed, p_max_mw=fixed))
         return devices
 
-    def _warn(self, table: str, problem: str, index: int, row: dict[str, Any]) -> None:
+    def _warn(self, element: Element, problem: str) -> None:
         """Record a warning, grouped with those of other elements that have the same problem."""
-        self.warnings.setdefault((table, problem), []).append(element_label(table, index, row))
+        self._warnings.setdefault((element.table, problem), []).append(element.label)
 
-    def _power(self, element: "_Element", column: str) -> Floats:
+    def _bus(self, element: Element) -> BusId:
+        return self.imported.bus_of[element.bus]
+
+    def _cost(self, element: Element) -> MarginalCost | None:
+        """Return a generator's cost in the net or else the default, if there is one."""
+        default = None if self.generator_cost is None else MarginalCost(self.generator_cost)
+        return self.costs.get(element.key, default)
+
+    def _power(self, element: Element, column: str) -> Floats:
         """Return an element's power, (interval,), in the sign convention of its table."""
-        profile = self.profiles.get((element.table, column), {})
-        if element.index in profile:
-            scaling = number_in(element.row, "scaling", 1.0)
-            return np.asarray(profile[element.index] * scaling, dtype=np.float64)
-        results = self.net[f"res_{element.table}"] if self.imported.is_solved else None
-        if results is not None and element.index in results.index:
-            return np.full(self.interval_count, number_in(results.loc[element.index], column, 0.0))
-        return np.full(self.interval_count, element.stated_power(column))
+        profile = self.profiles.get((element.table, column), {}).get(element.index)
+        if profile is not None:
+            return np.asarray(profile * element.number("scaling", 1.0), dtype=np.float64)
+        result = self.imported.powers.get(element.key)
+        if result is None:
+            return np.full(self.interval_count, _stated_power(element, column))
+        return np.full(self.interval_count, result.real if column == "p_mw" else result.imag)
 
-    def _add_consumption(
-        self, element: "_Element", active_mw: Floats, reactive_mvar: Floats
-    ) -> list[Device]:
+    def _add_reactive(self, element: Element, sign: float, offset_mvar: float = 0.0) -> None:
+        """Add an element's reactive power to the load of its bus; ``sign`` is -1 for generation."""
+        reactive_mvar = self._power(element, "q_mvar") - offset_mvar
+        self.load_q_mvar[self.row_of[self._bus(element)]] += sign * reactive_mvar
+
+    def _add_consumption(self, element: Element, active_mw: Floats) -> Device | None:
         """Add power to the load of a bus. Negative power becomes a generating device."""
-        self.load_p_mw[self.row_of[element.bus]] += np.maximum(active_mw, 0.0)
-        self.load_q_mvar[self.row_of[element.bus]] += reactive_mvar
+        self.load_p_mw[self.row_of[self._bus(element)]] += np.maximum(active_mw, 0.0)
         feed_in = np.maximum(-active_mw, 0.0)
         if not feed_in.any():
-            return []
-        self._warn(
-            element.table,
-            "negative, its feed-in becomes a device of kind pv",
-            element.index,
-            element.row,
-        )
+            return None
+        self._warn(element, "negative, its feed-in becomes a device of kind pv")
         stem = "feed" if element.table == "load" else f"feed_{element.table}"
-        return [Photovoltaic(name=f"{stem}{element.index}", bus=element.bus, available_mw=feed_in)]
+        name = f"{stem}{element.index}"
+        return Photovoltaic(name=name, bus=self._bus(element), available_mw=feed_in)
 
-    def _convert_load(self, element: "_Element", _costs: CostTable) -> list[Device]:
-        shares = (
-            number_in(element.row, key, 0.0) for key in element.row if str(key).startswith("const_")
-        )
-        if any(shares):
-            problem = "depends on voltage, and is fixed at the net's operating point"
-            self._warn(element.table, problem, element.index, element.row)
-        return self._add_consumption(
-            element, self._power(element, "p_mw"), self._power(element, "q_mvar")
-        )
+    def _convert_load(self, element: Element) -> Device | None:
+        if any(element.number(key) for key in element.row if str(key).startswith("const_")):
+            self._warn(element, "depends on voltage, and is fixed at the net's operating point")
+        self._add_reactive(element, 1.0)
+        return self._add_consumption(element, self._power(element, "p_mw"))
 
-    def _convert_ward(self, element: "_Element", _costs: CostTable) -> list[Device]:
+    def _convert_ward(self, element: Element) -> Device | None:
         """Add the constant power of a Ward equivalent; its impedance is a shunt of the network."""
-        voltage_squared = (
-            number_in({"v": self.net.res_bus["vm_pu"].at[element.row["bus"]]}, "v", 1.0) ** 2
-        )
-        active_mw = (
-            self._power(element, "p_mw") - number_in(element.row, "pz_mw", 0.0) * voltage_squared
-        )
-        reactive = (
-            self._power(element, "q_mvar")
-            - number_in(element.row, "qz_mvar", 0.0) * voltage_squared
-        )
-        return self._add_consumption(element, active_mw, reactive)
+        voltage_squared = np.nan_to_num(self.net.res_bus["vm_pu"].at[element.bus], nan=1.0) ** 2
+        self._add_reactive(element, 1.0, element.number("qz_mvar") * voltage_squared)
+        active_mw = self._power(element, "p_mw") - element.number("pz_mw") * voltage_squared
+        return self._add_consumption(element, active_mw)
 
-    def _convert_static_generator(self, element: "_Element", costs: CostTable) -> list[Device]:
+    def _convert_static_generator(self, element: Element) -> Device | None:
         """Build a static generator: by its limits if it is controllable, else by its forecast."""
+        self._add_reactive(element, -1.0)
         has_profile = element.index in self.profiles.get((element.table, "p_mw"), {})
-        is_controllable = is_dispatched(element.table, element.row)
-        if is_controllable and not has_profile and element.active_range_mw() is not None:
-            return self._convert_controllable_static_generator(element, costs)
+        if is_dispatched(element) and not has_profile and (element.limit("max_p_mw") or 0.0) > 0.0:
+            return self._build_controllable(element, "generator")
         power, kind = self._power(element, "p_mw"), kind_of(element.row)
-        reactive = self._power(element, "q_mvar")
-        if max(power.max(), element.stated_power("p_mw")) <= 0.0:
-            return self._add_consumption(element, -power, -reactive)
+        if max(power.max(), _stated_power(element, "p_mw")) <= 0.0:
+            return self._add_consumption(element, -power)
         if power.min() < 0.0:
-            problem = f"negative generation, at least {power.min():g} MW, is clipped to 0"
-            self._warn(element.table, problem, element.index, element.row)
-        self.load_q_mvar[self.row_of[element.bus]] -= reactive
+            self._warn(
+                element, f"negative generation, at least {power.min():g} MW, is clipped to 0"
+            )
         power = np.maximum(power, 0.0)
-        cost = costs.of(element.table, element.index)
         stem = kind if element.table == "sgen" else f"{kind}_asymmetric"
-        name, high = f"{stem}{element.index}", float(power.max())
+        high, cost = float(power.max()), self._cost(element)
         if kind == "generator" and (cost is not None or power.min() == high):
-            return [self._build_dispatchable(element, name, 0.0, high, high, cost)]
+            return self._build_generator(element, stem, 0.0, high, cost)
         if kind == "generator":
-            problem = "has no cost, so it follows its profile as a device of kind pv"
-            self._warn(element.table, problem, element.index, element.row)
-        if self.is_prepared_for_opf and not is_controllable:
-            problem = "is not controllable in the net, but a plan may curtail it"
-            self._warn(element.table, problem, element.index, element.row)
-        element.imported.add("controllable")
-        build = Wind if kind == "wind" else Photovoltaic
-        rating = max(number_in(element.row, "sn_mva", 0.0), element.stated_power("p_mw"), high)
-        linear, quadratic = (0.0, 0.0) if cost is None else (cost.linear, cost.quadratic)
-        return [
-            build(
-                name=name,
-                bus=element.bus,
-                available_mw=power,
-                p_max_mw=rating,
-                cost_linear=linear if (element.table, element.index) in costs.by_element else 0.0,
-                cost_quadratic=quadratic,
-            )
-        ]
+            self._warn(element, "has no cost, so it follows its profile as a device of kind pv")
+        if self._is_prepared_for_opf and not is_dispatched(element):
+            self._warn(element, "is not controllable in the net, but a plan may curtail it")
+        self._represented.add("controllable")
+        rating = max(element.number("sn_mva"), _stated_power(element, "p_mw"), high)
+        cost = self.costs.get(element.key, MarginalCost())
+        return self._build_plant(element, stem, power, rating, cost)
 
-    def _convert_controllable_static_generator(
-        self, element: "_Element", costs: CostTable
-    ) -> list[Device]:
-        """Build a device that produces within the limits of the optimal power flow."""
-        self.load_q_mvar[self.row_of[element.bus]] -= self._power(element, "q_mvar")
-        kind = kind_of(element.row, default="generator")
-        generator = self._build_controllable(element, f"generator{element.index}", costs)
-        if kind == "generator" or generator.p_min_mw > 0.0:
-            return [generator]
-        build = Wind if kind == "wind" else Photovoltaic
-        return [
-            build(
-                name=f"{kind}{element.index}",
-                bus=element.bus,
-                available_mw=np.full(self.interval_count, generator.p_max_mw),
-                p_max_mw=generator.p_max_mw,
-                cost_linear=generator.cost_linear,
-                cost_quadratic=generator.cost_quadratic,
-            )
-        ]
-
-    def _convert_generator(self, element: "_Element", costs: CostTable) -> list[Device]:
+    def _convert_generator(self, element: Element) -> Device | None:
         """Build a generator with the reactive power that it has in the net."""
-        if is_slack(element.row):
-            if (element.table, element.index) in costs.by_element:
-                problem = "is the slack, whose cost is not imported; the tariff applies"
-                self._warn(element.table, problem, element.index, element.row)
-            return []
-        self._warn(
-            element.table,
-            "becomes a generator that does not hold the voltage",
-            element.index,
-            element.row,
-        )
-        self.load_q_mvar[self.row_of[element.bus]] -= self._power(element, "q_mvar")
-        name = f"gen{element.index}"
-        cost = costs.of("gen", element.index)
+        if element.is_slack:
+            if element.key in self.costs:
+                self._warn(element, "is the slack, whose cost is not imported; the tariff applies")
+            return None
+        self._warn(element, "becomes a generator that does not hold the voltage")
+        self._add_reactive(element, -1.0)
         # pandapower marks every generator as controllable by default, so only a cost shows intent.
-        is_controllable = cost is not None and is_dispatched(element.table, element.row)
-        if is_controllable and element.active_range_mw() is not None:
-            return [self._build_controllable(element, name, costs)]
+        cost = self._cost(element)
+        is_controllable = cost is not None and is_dispatched(element)
+        if is_controllable and (element.limit("max_p_mw") or 0.0) > 0.0:
+            return self._build_controllable(element, "gen")
         power = float(self._power(element, "p_mw")[0])
         if power < 0.0:
-            return self._add_consumption(
-                element, np.full(self.interval_count, -power), np.zeros(self.interval_count)
-            )
-        low = power
-        if is_controllable:
-            low = max(number_in(element.row, "min_p_mw", 0.0), 0.0)
-        return [self._build_dispatchable(element, name, low, power, power, cost)]
+            return self._add_consumption(element, np.full(self.interval_count, -power))
+        low = max(element.number("min_p_mw"), 0.0) if is_controllable else power
+        return self._build_generator(element, "gen", low, power, cost)
 
-    def _convert_external_grid(self, element: "_Element", costs: CostTable) -> list[Device]:
+    def _convert_external_grid(self, element: Element) -> Device | None:
         """Build nothing, because the external grid is the substation with its tariff."""
-        cost = costs.by_element.get((element.table, element.index))
-        if cost is not None and cost.quadratic:
-            problem = "cp2_eur_per_mw2 is not imported, because a tariff is linear"
-            self._warn(element.table, problem, element.index, element.row)
-        return []
+        if self.costs.get(element.key, MarginalCost()).quadratic:
+            self._warn(element, "cp2_eur_per_mw2 is not imported, because a tariff is linear")
+        return None
 
-    def _build_controllable(self, element: "_Element", name: str, costs: CostTable) -> Generator:
-        """Build a generator with the range of active power that the optimal power flow has."""
-        low, high = element.active_range_mw() or (0.0, 0.0)
-        element.imported.update(("controllable", "max_p_mw"))
+    def _build_controllable(self, element: Element, stem: str) -> Device:
+        """Build a device with the range of active power that the optimal power flow has."""
+        low, high = element.limit("min_p_mw") or 0.0, element.number("max_p_mw")
+        self._represented.update(("controllable", "max_p_mw"))
         if low >= 0.0:
-            element.imported.add("min_p_mw")
-        cost = costs.of(element.table, element.index)
+            self._represented.add("min_p_mw")
+        cost = self._cost(element)
         if cost is None:
-            cost = MarginalCost(0.0)
-            problem = "is controllable and has no cost in the net, so its energy is free"
-            self._warn(element.table, problem, element.index, element.row)
-        return Generator(
-            name=name,
-            bus=element.bus,
-            p_min_mw=min(max(low, 0.0), high),
-            p_max_mw=high,
-            cost_linear=cost.linear,
-            cost_quadratic=cost.quadratic,
-        )
+            cost = MarginalCost()
+            self._warn(element, "is controllable and has no cost in the net, so its energy is free")
+        kind = kind_of(element.row, default="generator")
+        if element.table == "gen" or kind == "generator" or low > 0.0:
+            return self._build_generator(element, stem, max(low, 0.0), high, cost)
+        return self._build_plant(element, kind, np.full(self.interval_count, high), high, cost)
 
-    def _build_dispatchable(
-        self,
-        element: "_Element",
-        name: str,
-        low: float,
-        high: float,
-        power: float,
-        cost: MarginalCost | None,
+    def _build_generator(
+        self, element: Element, stem: str, low: float, high: float, cost: MarginalCost | None
     ) -> Device:
         """Build a dispatchable generator, or one with fixed output if it has no cost."""
         if cost is None:
-            problem = f"has no cost in the net, so it runs at {power:g} MW throughout"
-            self._warn(element.table, problem, element.index, element.row)
-            return Generator(name=name, bus=element.bus, p_min_mw=power, p_max_mw=power)
+            self._warn(element, f"has no cost in the net, so it runs at {high:g} MW throughout")
+            low, cost = high, MarginalCost()
         return Generator(
-            name=name,
-            bus=element.bus,
+            name=f"{stem}{element.index}",
+            bus=self._bus(element),
             p_min_mw=min(low, high),
             p_max_mw=high,
             cost_linear=cost.linear,
             cost_quadratic=cost.quadratic,
         )
 
-    def _convert_storage(self, element: "_Element", _costs: CostTable) -> list[Device]:
+    def _build_plant(
+        self, element: Element, stem: str, power_mw: Floats, rating_mw: float, cost: MarginalCost
+    ) -> Device:
+        """Build a device that follows a forecast. The ``stem`` of its name begins with its kind."""
+        return (Wind if stem.startswith("wind") else Photovoltaic)(
+            name=f"{stem}{element.index}",
+            bus=self._bus(element),
+            available_mw=power_mw,
+            p_max_mw=rating_mw,
+            cost_linear=cost.linear,
+            cost_quadratic=cost.quadratic,
+        )
+
+    def _convert_storage(self, element: Element) -> Device | None:
         """Build a battery that ends the horizon with the energy that it began with."""
-        row = element.row
-        rating = number_in(row, "sn_mva", 0.0) or abs(number_in(row, "p_mw", 0.0))
-        energy = max(number_in(row, "max_e_mwh", 0.0) - number_in(row, "min_e_mwh", 0.0), 0.0)
+        self._add_reactive(element, 1.0)
+        energy = max(element.number("max_e_mwh") - element.number("min_e_mwh"), 0.0)
         initial_fraction = self.state_of_charge
         if initial_fraction is None:
-            initial_fraction = min(max(number_in(row, "soc_percent", 0.0) / 100.0, 0.0), 1.0)
-        efficiency = number_in(row, "efficiency_percent", 100.0)
+            initial_fraction = min(max(element.number("soc_percent") / 100.0, 0.0), 1.0)
+        efficiency = element.number("efficiency_percent", 100.0)
         efficiency = efficiency if efficiency <= 1.0 else efficiency / 100.0
-        self.load_q_mvar[self.row_of[element.bus]] += self._power(element, "q_mvar")
-        charge_max_mw = max(number_in(row, "max_p_mw", 0.0), 0.0) or rating
-        discharge_max_mw = max(-number_in(row, "min_p_mw", 0.0), 0.0) or rating
-        if is_dispatched(element.table, row):
-            element.imported.add("controllable")
-            low, high = (stated_limit(row, column) for column in ACTIVE_LIMITS)
-            if high is not None and high >= 0.0:
-                charge_max_mw = high
-                element.imported.add("max_p_mw")
-            if low is not None and low <= 0.0:
-                discharge_max_mw = abs(low)
-                element.imported.add("min_p_mw")
-        elif self.is_prepared_for_opf:
-            problem = "is not controllable in the net, but a plan dispatches it"
-            self._warn(element.table, problem, element.index, row)
-        return [
-            Battery(
-                name=f"battery{element.index}",
-                bus=element.bus,
-                charge_max_mw=charge_max_mw,
-                discharge_max_mw=discharge_max_mw,
-                energy_max_mwh=energy,
-                energy_initial_mwh=initial_fraction * energy,
-                energy_final_min_mwh=initial_fraction * energy,
-                charge_efficiency=efficiency if 0.0 < efficiency <= 1.0 else 1.0,
-                discharge_efficiency=efficiency if 0.0 < efficiency <= 1.0 else 1.0,
-            )
-        ]
+        efficiency = efficiency if 0.0 < efficiency <= 1.0 else 1.0
+        if is_dispatched(element):
+            self._represented.add("controllable")
+        elif self._is_prepared_for_opf:
+            self._warn(element, "is not controllable in the net, but a plan dispatches it")
+        return Battery(
+            name=f"battery{element.index}",
+            bus=self._bus(element),
+            charge_max_mw=self._storage_limit(element, "max_p_mw", 1.0),
+            discharge_max_mw=self._storage_limit(element, "min_p_mw", -1.0),
+            energy_max_mwh=energy,
+            energy_initial_mwh=initial_fraction * energy,
+            energy_final_min_mwh=initial_fraction * energy,
+            charge_efficiency=efficiency,
+            discharge_efficiency=efficiency,
+        )
+
+    def _storage_limit(self, element: Element, column: str, sign: float) -> float:
+        """Return a battery's power in one direction. A limit of 0 counts only in the OPF."""
+        limit = element.limit(column)
+        if is_dispatched(element) and limit is not None and sign * limit >= 0.0:
+            self._represented.add(column)
+            return abs(limit)
+        rating = element.number("sn_mva") or abs(element.number("p_mw"))
+        return max(sign * element.number(column), 0.0) or rating
 
 
-@dataclass(frozen=True, slots=True)
-class _Element:
-    """An element of a net and its bus in the scenario.
-
-    ``imported`` collects the columns of the optimal power flow that its device represents.
-    """
-
-    table: str
-    index: int
-    row: dict[str, Any]
-    bus: BusId
-    imported: set[str] = field(default_factory=set)
-
-    def active_range_mw(self) -> tuple[float, float] | None:
-        """Return the limits of generation, or ``None`` without a positive upper limit."""
-        low, high = (stated_limit(self.row, column) for column in ACTIVE_LIMITS)
-        if high is None or high <= 0.0:
-            return None
-        return low or 0.0, high
-
-    def stated_power(self, column: str) -> float:
-        """Return a power as stated in the element's table, multiplied by its scaling."""
-        return number_in(self.row, column, 0.0) * number_in(self.row, "scaling", 1.0)
+def _stated_power(element: Element, column: str) -> float:
+    """Return a power as stated in the element's table, multiplied by its scaling."""
+    return element.number(column) * element.number("scaling", 1.0)

@@ -15,14 +15,17 @@ from veilgrid.errors import Finding, ScenarioError, SetupError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.importers._circuit import PANDAPOWER_ERRORS
-from veilgrid.scenario.importers._costs import LEGACY_PWL_TABLE, CostTable, read_costs
+from veilgrid.scenario.importers._costs import LEGACY_PWL_TABLE, Costs, read_costs
 from veilgrid.scenario.importers._devices import ElementConverter, Profiles
+from veilgrid.scenario.importers._elements import (
+    active_elements,
+)
 from veilgrid.scenario.importers._network import ImportedNetwork, import_networks
 from veilgrid.scenario.importers._phases import with_phases
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.tables.reader import Diagnostics
 
-FLAT_BUY, FLAT_SELL = 100.0, 50.0
+FLAT_PRICES = {"buy": 100.0, "sell": 50.0}
 """The import and export prices in currency/MWh if neither the options nor the net give any."""
 
 
@@ -92,18 +95,14 @@ def read_net(text: str) -> Any:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")
             net = pandapower.from_json_string(text, convert=False)
-            is_net = all(table in net for table in ("bus", "line", "load", "ext_grid"))
-            if is_net:
-                if LEGACY_PWL_TABLE in net:  # pandapower cannot convert these.
-                    net[f"_{LEGACY_PWL_TABLE}"] = net.pop(LEGACY_PWL_TABLE)
-                net = conversion.convert_format(net, drop_invalid_geodata=True)
+            if not all(table in net for table in ("bus", "line", "load", "ext_grid")):
+                raise ValueError("tables bus, line, load and ext_grid are needed")
+            if LEGACY_PWL_TABLE in net:  # pandapower cannot convert these.
+                net[f"_{LEGACY_PWL_TABLE}"] = net.pop(LEGACY_PWL_TABLE)
+            return conversion.convert_format(net, drop_invalid_geodata=True)
     except PANDAPOWER_ERRORS as error:
         problem = f"is not a pandapower net: {error}"
         raise ScenarioError([Finding("net", problem, "save it with pandapower.to_json")]) from error
-    if not is_net:
-        problem = "is not a pandapower net: tables bus, line, load and ext_grid are needed"
-        raise ScenarioError([Finding("net", problem, "save it with pandapower.to_json")])
-    return net
 
 
 def from_pandapower(net: Any, options: ImportOptions) -> Scenario:
@@ -137,50 +136,34 @@ def all_from_pandapower(net: Any, options: ImportOptions) -> list[Scenario]:
     """
     diagnostics = Diagnostics()
     imported = import_networks(net, diagnostics)
-    costs = read_costs(net, options.generator_cost, diagnostics)
+    costs = read_costs(net, diagnostics)
     if diagnostics.errors:
         raise ScenarioError(diagnostics.errors)
-    return [
-        _build_scenario(
-            net,
-            part,
-            replace(
-                options, name=f"{options.name}-{number}" if len(imported) > 1 else options.name
-            ),
-            costs,
-            diagnostics.warnings,
-        )
-        for number, part in enumerate(imported, start=1)
-    ]
+    scenarios = []
+    for number, part in enumerate(imported, start=1):
+        name = f"{options.name}-{number}" if len(imported) > 1 else options.name
+        scenario = _build_scenario(net, part, replace(options, name=name), costs)
+        scenarios.append(replace(scenario, remarks=(*diagnostics.warnings, *scenario.remarks)))
+    return scenarios
 
 
 def _build_scenario(
-    net: Any,
-    imported: ImportedNetwork,
-    options: ImportOptions,
-    costs: CostTable,
-    net_warnings: list[Finding],
+    net: Any, imported: ImportedNetwork, options: ImportOptions, costs: Costs
 ) -> Scenario:
     """Build the scenario of one network and its elements."""
     diagnostics, count = Diagnostics(), options.horizon.interval_count
-    converter = ElementConverter(
-        net, imported, options.profiles, count, options.state_of_charge, diagnostics
-    )
-    devices = converter.build_devices(costs)
-    buy, sell = options.buy, options.sell
-    if buy is None or sell is None:
-        price = costs.import_price(imported.ext_grids)
-        flat = (FLAT_BUY, FLAT_SELL) if price is None else (price, price)
+    defaults = options.generator_cost, options.state_of_charge
+    converter = ElementConverter(net, imported, options.profiles, count, costs, *defaults)
+    devices = converter.build_devices(diagnostics)
+    grids = [grid.key for grid in active_elements(net, "ext_grid") if grid.bus in imported.bus_of]
+    price = next((costs[key].linear for key in grids if key in costs and costs[key].linear), None)
+    given = {"buy": options.buy, "sell": options.sell}
+    flat = {side: price or FLAT_PRICES[side] for side in given if given[side] is None}
+    if flat:
         origin = "are assumed" if price is None else "are taken from the net's external grid"
-        missing = [
-            f"{name} {value:g}"
-            for name, value, given in zip(("buy", "sell"), flat, (buy, sell), strict=True)
-            if given is None
-        ]
-        tariff = f"{', '.join(missing)} {options.currency}/MWh"
-        problem = f"flat prices {origin}: {tariff}"
+        tariff = ", ".join(f"{side} {value:g}" for side, value in flat.items())
+        problem = f"flat prices {origin}: {tariff} {options.currency}/MWh"
         diagnostics.add_warning("tariff.csv", problem, "write your own into the file")
-        buy, sell = flat[0] if buy is None else buy, flat[1] if sell is None else sell
     scenario = Scenario(
         name=options.name,
         description=options.description,
@@ -190,8 +173,8 @@ def _build_scenario(
         devices=tuple(devices),
         load_p_mw=converter.load_p_mw,
         load_q_mvar=converter.load_q_mvar,
-        buy=np.full(count, buy),
-        sell=np.full(count, sell),
+        buy=np.full(count, flat.get("buy", options.buy)),
+        sell=np.full(count, flat.get("sell", options.sell)),
     )
     checked = Scenario.from_files(with_phases(scenario, net, imported.bus_of, diagnostics).files())
-    return replace(checked, remarks=(*net_warnings, *diagnostics.warnings, *checked.remarks))
+    return replace(checked, remarks=(*diagnostics.warnings, *checked.remarks))

@@ -6,14 +6,14 @@ from dataclasses import replace
 from datetime import UTC
 from typing import Any, Final
 
-import numpy as np
-
 from veilgrid.errors import InputError, ScenarioError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import InputFile, match_files
-from veilgrid.scenario.importers._circuit import active_elements, number_in
 from veilgrid.scenario.importers._devices import Profiles
+from veilgrid.scenario.importers._elements import (
+    active_elements,
+)
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.series.axis import RowTimes, TimeContext, TimeForm
 from veilgrid.scenario.series.time_columns import NUMBERED_ROW_MINUTES
@@ -88,16 +88,19 @@ def read_profiles(
 
 def _columns(net: Any, file: str) -> dict[str, tuple[str, str, int]]:
     """Map each accepted column name of a file to the net's table, column and element index."""
-    kinds = [FILES[file][:2]] if file in FILES else [("load", "p_mw"), ("sgen", "p_mw")]
-    listed = [(kind, index, row) for kind in kinds for index, row in active_elements(net, kind[0])]
-    names = Counter(str(row.get("name")) for _, _, row in listed)
-    columns = {}
-    for (table, column), index, row in listed:
-        columns[f"{table} {index}"] = (table, column, index)
+    tables, column = (
+        ([FILES[file][0]], FILES[file][1]) if file in FILES else (["load", "sgen"], "p_mw")
+    )
+    elements = list(active_elements(net, *tables))
+    counts = Counter(str(element.row.get("name")) for element in elements)
+    columns: dict[str, tuple[str, str, int]] = {}
+    for element in elements:
+        headers, name = [f"{element.table} {element.index}"], element.row.get("name")
         if file in FILES:
-            columns[str(index)] = (table, column, index)
-        if isinstance(row.get("name"), str) and names[row["name"]] == 1:
-            columns[row["name"].strip()] = (table, column, index)
+            headers.append(str(element.index))
+        if isinstance(name, str) and counts[name] == 1:
+            headers.append(name.strip())
+        columns |= dict.fromkeys(headers, (element.table, column, element.index))
     return columns
 
 
@@ -155,10 +158,7 @@ def _read_table(
 def _keep_power_factor(net: Any, profiles: dict[tuple[str, str], dict[int, Floats]]) -> None:
     """Derive missing reactive power profiles of loads at a constant power factor."""
     reactive = profiles.setdefault(("load", "q_mvar"), {})
-    active_profiles = profiles.get(("load", "p_mw"), {})
-    for index, row in active_elements(net, "load"):
-        rated = number_in(row, "p_mw", 0.0)
-        if index in active_profiles and index not in reactive and rated:
-            reactive[index] = np.asarray(
-                active_profiles[index] * number_in(row, "q_mvar", 0.0) / rated
-            )
+    active = profiles.get(("load", "p_mw"), {})
+    for load in active_elements(net, "load"):
+        if load.index in active and (rated := load.number("p_mw")):
+            reactive.setdefault(load.index, active[load.index] * load.number("q_mvar") / rated)

@@ -1,0 +1,77 @@
+"""The elements of a pandapower net, which is read as tables (``net[name]`` is a DataFrame)."""
+
+import math
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any, Final
+
+NO_LIMIT_MW: Final = 1e4
+"""Powers of at least this value mean "no limit"."""
+
+
+@dataclass(frozen=True, slots=True)
+class Element:
+    """A row of one of the net's tables, with its cells by column."""
+
+    table: str
+    index: int
+    row: dict[str, Any]
+
+    @property
+    def key(self) -> tuple[str, int]:
+        """The table and the index, by which other tables refer to the element."""
+        return self.table, self.index
+
+    @property
+    def label(self) -> str:
+        """A label by which the user can find the element in the net."""
+        name = self.row.get("name")
+        return f"{self.table} {self.index}" + (
+            f" ({name})" if isinstance(name, str) and name else ""
+        )
+
+    @property
+    def bus(self) -> int:
+        """The bus of an element that has only one."""
+        return int(self.row["bus"])
+
+    @property
+    def is_slack(self) -> bool:
+        """Whether the element is an external grid, or a generator that represents one."""
+        return self.table == "ext_grid" or self.row.get("slack") in (True, 1)
+
+    def number(self, column: str, default: float = 0.0) -> float:
+        """Return a number, or the default if it is absent or not finite."""
+        try:
+            number = float(self.row.get(column, default))
+        except (TypeError, ValueError):
+            return default
+        return number if math.isfinite(number) else default
+
+    def limit(self, column: str) -> float | None:
+        """Return a limit of power, or ``None`` if the cell is empty or means "no limit"."""
+        limit = self.number(column, NO_LIMIT_MW)
+        return limit if abs(limit) < NO_LIMIT_MW else None
+
+
+def all_elements(net: Any, *tables: str) -> Iterator[Element]:
+    """Yield all elements of some tables, which need not exist."""
+    for table in tables:
+        frame = net.get(table)
+        if frame is not None and len(frame):
+            for index, row in zip(frame.index.tolist(), frame.to_dict("records"), strict=True):
+                yield Element(table, int(index), row)
+
+
+def active_elements(net: Any, *tables: str) -> Iterator[Element]:
+    """Yield the elements in service of some tables."""
+    return (own for own in all_elements(net, *tables) if own.row.get("in_service", True))
+
+
+def power_results(net: Any, *tables: str) -> dict[tuple[str, int], complex]:
+    """Return the power in MVA of each element in the solved net, in the sign of its table."""
+    return {
+        (table, result.index): complex(result.number("p_mw"), result.number("q_mvar"))
+        for table in tables
+        for result in all_elements(net, f"res_{table}")
+    }
