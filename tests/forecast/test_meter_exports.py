@@ -188,7 +188,7 @@ def test_wrong_options_write_nothing(tmp_path, options, message):
 def test_a_doubt_about_directions_is_an_error_and_drops_no_member(tmp_path):
     flows = {f"school {direction}": kwh for direction, kwh in SPLIT.items()}
     text = table(**flows, school_gym=BEN - SUN, ben=BEN, cafe=CAFE)
-    with pytest.raises(InputError, match='"school gym" = "net"'):
+    with pytest.raises(InputError, match=r'school gym: .* "net" for another meter'):
         history(tmp_path, load_p_kwh=text)
     (tmp_path / "meters.toml").write_text('[[meter]]\ncolumns = { "school gym" = "net" }')
     _, series, _ = history(tmp_path, load_p_kwh=text)

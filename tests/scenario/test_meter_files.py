@@ -236,7 +236,7 @@ def test_nem12_is_in_the_time_of_its_market():
     assert np.flatnonzero(data.meters["a"].quality).tolist() == [120, 121]
 
 
-def test_the_eda_workbook_gives_metered_energy_owners_and_quality(tmp_path):
+def test_the_eda_workbook_gives_metered_energy_and_quality(tmp_path):
     plant = POINT[:-1] + "6"
     codes = ["Gesamtverbrauch lt. Messung [KWH]", "", "Eigendeckung gemeinschaftliche Erzeugung"]
     rows = [
@@ -259,7 +259,6 @@ def test_the_eda_workbook_gives_metered_energy_owners_and_quality(tmp_path):
     assert (list(data.meters), data.horizon.time_zone) == ([POINT, plant], ZONE)
     assert_energy(data.meters[POINT], ANNA)
     assert_energy(data.meters[plant], 0, SUN * (np.arange(len(SUN)) > 47))
-    assert data.meters[plant].owner == "Anna"
     assert np.flatnonzero(data.meters[POINT].quality).tolist() == [5]
 
 
@@ -365,7 +364,7 @@ def test_a_glitch_is_left_out_but_a_charger_is_not():
     meters = read(text, warnings=warnings).meters
     assert np.flatnonzero(meters["anna"].quality == Quality.MISSING).tolist() == [30]
     assert (meters["ben"].import_kwh[9], len(warnings)) == (22, 1)
-    assert "row 32, column anna: is 812.4 kWh" in warnings[0]
+    assert "row 32, column anna: is 812" in warnings[0]
     assert read(text, settings='outliers = "keep"').meters["anna"].import_kwh[30] == 812.4
 
 
@@ -510,9 +509,7 @@ def test_the_option_for_the_direction_applies_beside_generation(sign):
 @pytest.mark.parametrize("second", ["anna generation L2", "anna consumption"])
 def test_further_columns_do_not_hide_one_that_may_be_a_plants_meter(second):
     text = table(**{"anna annex": (BEN - SUN).round(3), "anna generation L1": SUN, second: ANNA})
-    with pytest.raises(InputError, match="may belong to one meter with anna annex") as caught:
-        read(text)
-    data = read(text, settings=re.search(r"columns = \{.*\}", str(caught.value))[0])
+    data = read(text, settings=advised_setting(text, "net"))
     own = ANNA if "consumption" in second else -ANNA
     np.testing.assert_allclose(data.meters["anna"].net_kwh, own - SUN, atol=1e-9)
     np.testing.assert_allclose(data.meters["anna annex"].net_kwh, BEN - SUN, atol=1e-9)
@@ -670,16 +667,14 @@ def test_a_change_of_sign_is_rejected_only_if_the_generation_is_subtracted():
 @pytest.mark.parametrize("header", ["anna import", "anna export", "anna generation"])
 def test_a_balance_beside_another_column_of_its_meter_does_not_count_twice(header, options):
     text = table(anna_net=(ANNA - SUN).round(3), **{header: FED_IN}, ben=BEN)
-    with pytest.raises(InputError, match="may belong to") as caught:
-        read(text, **options)
-    setting = re.search(r"columns = \{.*\}", str(caught.value))[0]
+    setting = advised_setting(text, "net", **options)
     assert len(read(text, settings=setting, **options).meters) == 3
 
 
 def test_a_balance_is_rejected_beside_a_stated_import_and_in_another_table():
     balance, others = (ANNA - SUN).round(3), {"ben": BEN, "cafe": CAFE}
     stated = table(anna_Bezug=DRAWN, anna_Saldo=balance, **others)
-    with pytest.raises(InputError, match="may belong to the meter anna"):
+    with pytest.raises(InputError, match="may belong to one meter with"):
         read(stated, settings='columns = { "anna Bezug" = "import" }')
     first = table(anna_export=FED_IN, dirk=CAFE + 1, eva=BEN + 1)
     second, own = table(anna_net=balance, **others), table(**{"import": DRAWN, "export": FED_IN})
@@ -690,14 +685,17 @@ def test_a_balance_is_rejected_beside_a_stated_import_and_in_another_table():
         ({"anna_2026_kwh.csv": own}, ""),
         ({"anna_Bezug_kwh.csv": table(value=DRAWN)}, ""),
     ):
-        with pytest.raises(InputError, match="may belong to the meter anna"):
+        with pytest.raises(InputError, match="may belong to one meter with"):
             read(file | {"readings_kwh.csv": second}, settings=settings)
 
 
-def advised_setting(text):
+def advised_setting(text, other_role="ignore", **options):
+    """Return the error's setting, with the role that it names for a column that is to be kept."""
     with pytest.raises(InputError, match=r"one meter|count twice") as caught:
-        read(text)
-    return re.search(r"columns = \{.*?\}", str(caught.value))[0]
+        read(text, **options)
+    setting = re.search(r"columns = \{.*?\}", str(caught.value))[0]
+    assert "ignore" not in setting or f'"{other_role}"' in str(caught.value)
+    return setting.replace("ignore", other_role)
 
 
 @pytest.mark.parametrize("headers", [("anna in", "anna out"), ("anna (ein)", "Anna (aus)")])
@@ -708,7 +706,7 @@ def test_in_and_out_are_one_meter_once_their_directions_are_stated(headers):
     meters = read(text, settings=setting).meters
     assert list(meters) == ["anna", "ben"]
     assert_energy(meters["anna"], DRAWN, FED_IN)
-    with pytest.raises(InputError, match="may belong to the meter anna"):
+    with pytest.raises(InputError, match="may belong to one meter with"):
         read(table(**columns, anna_net=DRAWN - FED_IN, ben=BEN), settings=setting)
     members = table(**dict(zip(headers, (ANNA, CAFE), strict=True)), ben=BEN)
     for options in ({"names": (*headers, "ben")}, {"settings": 'direction = "net"'}):
@@ -749,14 +747,15 @@ def test_in_and_out_never_join_different_members():
 def test_a_balance_is_recognised_by_its_values_under_any_name(sign):
     own = {"anna import": DRAWN, "anna export": FED_IN, "ben": BEN}
     text = table(**own, saldo=sign * (DRAWN - FED_IN).round(2))
-    assert list(read(text, settings=advised_setting(text)).meters) == ["anna", "ben", "saldo"]
+    assert list(read(text, settings=advised_setting(text)).meters) == ["anna", "ben"]
+    assert "saldo" in read(text, settings=advised_setting(text, "net")).meters
     assert len(read(table(**own, dirk=(BEN - SUN).round(3))).meters) == 3
 
 
 @pytest.mark.parametrize("plant", ["Generation", "PV"])
 def test_a_plant_and_its_export_without_a_name_do_not_count_twice(plant):
     text = table(Haus=ANNA, **{plant: SUN}, Export=FED_IN)
-    meters = read(text, settings=advised_setting(text)).meters
+    meters = read(text, settings=advised_setting(text, "export")).meters
     assert_energy(meters[plant], fed_in=SUN)
     assert_energy(meters["Export"], fed_in=FED_IN)
     named = table(anna_consumption=ANNA, anna_generation=SUN, anna_export=FED_IN)

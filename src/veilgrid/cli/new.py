@@ -14,6 +14,7 @@ from veilgrid.cli.billing.tariff_options import tariff_options
 from veilgrid.cli.console import escape_controls
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.errors import Finding, InputError, RowsOutsideHorizon
+from veilgrid.grid.devices import Battery
 from veilgrid.scenario.folders import save_files
 from veilgrid.scenario.metered.community import community_of
 from veilgrid.scenario.meters.model import DIRECTIONS, MeterOptions
@@ -160,8 +161,8 @@ def _new_community(
         cause = "is assumed" if used == zone else "is taken from the meter files"
         advice = "name the zone in which the tariff's hours apply"
         diagnostics.add_warning("--time-zone", f"is not given, so {used} {cause}", advice)
-    community = community_of(data, battery, diagnostics)
-    files = {name: text.encode() for name, text in community.files.items()}
+    horizon, tables = community_of(data, battery, diagnostics)
+    files = {name: text.encode() for name, text in tables.items()}
     grid = TariffOptions(
         buy=prices["buy"] or "",
         sell=prices["sell"] or "",
@@ -177,31 +178,35 @@ def _new_community(
         section[key] = _DEFAULT_PRICES[key]
         problem = f"is not given, so {section[key]} is assumed"
         diagnostics.add_warning(f"--{key}", problem, f"correct it in {folder}/scenario.toml")
-    settings = community.settings(folder.absolute().name, currency or "EUR")
-    lines = [settings, "[tariff]", *(toml_line(*entry) for entry in section.items()), ""]
+    settings = {"name": folder.absolute().name, "currency": currency or "EUR"}
+    settings |= {key: getattr(horizon, key) for key in ("start", "time_zone", "interval_minutes")}
+    lines = [toml_line(key, value) for key, value in settings.items() if value]
+    lines += ["", "[tariff]", *(toml_line(*entry) for entry in section.items()), ""]
     files["scenario.toml"] = "\n".join(lines).encode()
     try:
-        remarks = Scenario.from_files(files).remarks  # This validates the files.
+        scenario = Scenario.from_files(files)  # This validates the files.
     except InputError as error:
         raise InputError(name_options(error.findings)) from None
     diagnostics.warnings += name_options(
         remark
-        for remark in remarks
+        for remark in scenario.remarks
         if remark.where.startswith("tariff") and not isinstance(remark, RowsOutsideHorizon)
     )
     target = save_files(files, folder)
-    warnings, horizon = print_warnings(diagnostics.warnings), community.horizon
+    warnings = print_warnings(diagnostics.warnings)
+    batteries = [device for device in scenario.devices if isinstance(device, Battery)]
+    sizes_kwh = {device.bus: round(1e3 * device.energy_max_mwh, 9) for device in batteries}
     first, last = (f"{horizon.local_time(t):%Y-%m-%d}" for t in (0, horizon.interval_count - 1))
     if as_json:
         result = {"scenario": str(target), "kind": _COMMUNITY, "day": first, "last_day": last}
-        details = {"meters": data.summary(), "batteries_kwh": community.batteries_kwh}
+        details = {"meters": data.summary(), "batteries_kwh": sizes_kwh}
         click.echo(json.dumps(result | details | {"warnings": warnings}))
         return
     for line in data.describe():
         click.echo(escape_controls(line))
     click.echo(
-        f"{target}: a community from {first} to {last}; members: {len(community.members)}, "
-        f"added batteries: {len(community.batteries_kwh)}"
+        f"{target}: a community from {first} to {last}; "
+        f"members: {len(scenario.network.buses) - 1}, added batteries: {len(batteries)}"
     )
     click.echo(f"next: veilgrid backtest {folder} --out {folder}-report")
 

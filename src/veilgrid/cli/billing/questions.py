@@ -72,7 +72,9 @@ def _ask_for_roles(question: Question) -> dict[str, str]:
         _say(f"  {role:12} {meaning}")
     roles = {}
     for header, proposed in question.proposal["columns"].items():
-        text = escape_controls(f"{header} ({question.hint(header, proposed)})")
+        cells = ", ".join(cell or "empty" for cell in question.samples[header])
+        hint = f"at 3, 12 and 19 o'clock: {cells}; " if cells else ""
+        text = escape_controls(f"{header} ({hint}probably {proposed})")
         choice = click.Choice(list(COLUMN_ROLES), case_sensitive=False)
         roles[header] = click.prompt(text, type=choice, show_choices=False, err=True)
     return roles

@@ -6,7 +6,7 @@ be controlled, so that the scenario has exactly the metered net demand.
 
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final
 
 import numpy as np
@@ -16,9 +16,7 @@ from veilgrid.grid.gaps import estimate_gaps
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.metered.series import feed_in_device
-from veilgrid.scenario.meters.assembly import SUBSTATION
-from veilgrid.scenario.meters.model import Meter, MeterData, Quality
-from veilgrid.scenario.settings import toml_line
+from veilgrid.scenario.meters.model import SUBSTATION, Meter, MeterData, Quality
 from veilgrid.scenario.sources.exports import warn_of_netting
 from veilgrid.tables.diagnostics import Diagnostics, format_names, suggest_name
 from veilgrid.tables.reader import csv_text, parse_quantity
@@ -36,37 +34,12 @@ _DEVICE_COLUMNS: Final = (
 )
 
 
-@dataclass(frozen=True, kw_only=True)
-class Community:
-    """The tables of a community, without its tariff.
+def community_of(
+    data: MeterData, batteries: Sequence[str], diagnostics: Diagnostics
+) -> tuple[Horizon, dict[str, str]]:
+    """Return the whole days that all meters cover, and their community's tables without a tariff.
 
-    Attributes
-    ----------
-    horizon
-        The whole days that all meters cover.
-    batteries_kwh
-        The capacity of each member's added battery.
-    """
-
-    horizon: Horizon
-    members: tuple[str, ...]
-    batteries_kwh: Mapping[str, float]
-    files: Mapping[str, str]
-
-    def settings(self, name: str, currency: str) -> str:
-        """Return the general keys of ``scenario.toml``."""
-        values = {
-            "name": name,
-            "currency": currency,
-            "start": self.horizon.start,
-            "time_zone": self.horizon.time_zone,
-            "interval_minutes": self.horizon.interval_minutes,
-        }
-        return "".join(f"{toml_line(key, value)}\n" for key, value in values.items() if value)
-
-
-def community_of(data: MeterData, batteries: Sequence[str], diagnostics: Diagnostics) -> Community:
-    """Return the tables of the meters' community; ``batteries`` are texts such as ``anna=5 kWh``.
+    ``batteries`` are texts such as ``anna=5 kWh``.
 
     Raises
     ------
@@ -81,8 +54,10 @@ def community_of(data: MeterData, batteries: Sequence[str], diagnostics: Diagnos
     step = data.horizon.interval_minutes
     factor = math.lcm(step, _STEP_MIN) // step if step < _STEP_MIN else 1
     start = data.horizon.local_time(first).isoformat()
-    fine = replace(data.horizon, start=start, interval_count=end - first)
-    horizon = replace(fine, interval_minutes=step * factor, interval_count=(end - first) // factor)
+    count = (end - first) // factor
+    horizon = replace(
+        data.horizon, start=start, interval_minutes=step * factor, interval_count=count
+    )
 
     def complete(kwh: Floats) -> Floats:
         filled = estimate_gaps(kwh, np.ones(len(kwh), bool), data.horizon)
@@ -101,21 +76,11 @@ def community_of(data: MeterData, batteries: Sequence[str], diagnostics: Diagnos
         advice = "add the files of the producers, or say which files are feed-in"
         diagnostics.add_warning(data.source, "no meter feeds in, so little can be shared", advice)
     sizes = _battery_sizes(batteries, data, list(loads), list(plants))
-    devices: list[Sequence[object]] = [
-        (feed_in_device(m), m, "pv", "false", *[""] * 5) for m in plants
-    ]
-    devices += [
-        (
-            f"{m} battery",
-            m,
-            "battery",
-            "",
-            kwh,
-            *[kwh / BATTERY_HOURS] * 2,
-            *[BATTERY_EFFICIENCY] * 2,
-        )
-        for m, kwh in sizes.items()
-    ]
+    devices: list[Sequence[object]] = []
+    devices += [(feed_in_device(member), member, "pv", "false", *[""] * 5) for member in plants]
+    for member, kwh in sizes.items():
+        ratings = [kwh, kwh / BATTERY_HOURS, kwh / BATTERY_HOURS, *[BATTERY_EFFICIENCY] * 2]
+        devices.append((f"{member} battery", member, "battery", "", *ratings))
     files = {
         "buses.csv": csv_text(("bus", "kind"), [(name, "customer") for name in loads]),
         "devices.csv": csv_text(_DEVICE_COLUMNS, devices),
@@ -124,7 +89,7 @@ def community_of(data: MeterData, batteries: Sequence[str], diagnostics: Diagnos
     if plants:
         series = {feed_in_device(member): kwh for member, kwh in plants.items()}
         files["available_kwh.csv"] = _series_csv(horizon, series)
-    return Community(horizon=horizon, members=tuple(loads), batteries_kwh=sizes, files=files)
+    return horizon, files
 
 
 def _series_csv(horizon: Horizon, series: Mapping[str, Floats]) -> str:

@@ -10,8 +10,7 @@ from veilgrid.grid.devices import Photovoltaic
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId, Floats
 from veilgrid.scenario.meters import faults
-from veilgrid.scenario.meters.settings import advise
-from veilgrid.tables.diagnostics import Diagnostics, format_more_rows
+from veilgrid.tables.diagnostics import Diagnostics
 from veilgrid.tables.units import format_power
 
 Masks = dict[tuple[str, str], NDArray[np.bool_]]
@@ -35,25 +34,11 @@ def find_faults(
     is_plant: bool,
 ) -> tuple[NDArray[np.bool_], NDArray[np.bool_]]:
     """Report and return the glitches and the dead spans of a series that has NaN in its gaps."""
-    is_glitch = faults.find_glitches(1e3 * power_mw)
-    is_dead = faults.find_dead_spans(np.abs(power_mw), horizon.hours, is_plant=is_plant)
-    advice = "if that is true, " + advise(file, 'outliers = "keep"')
-    if is_glitch.any():
-        first, more = int(is_glitch.argmax()), format_more_rows(int(is_glitch.sum()) - 1)
-        problem = (
-            f"is {format_power(power_mw[first])}, far above its other readings, and is left out"
-        )
-        diagnostics.add_warning(locate(first), problem + more, advice)
-    if is_dead.any():
-        first = int(is_dead.argmax())
-        start, hours = horizon.local_time(first), is_dead.sum() * horizon.hours
-        problem = (
-            f"stays at {format_power(power_mw[first])} from {start:%Y-%m-%d %H:%M} on, for "
-            f"{hours:g} hours in all, as a dead sensor does; forecasts for the coming days leave "
-            "these hours out, and a backtest replays them"
-        )
-        diagnostics.add_warning(locate(first), problem, advice)
-    return is_glitch, is_dead
+    power_kw = 1e3 * power_mw
+    is_dead = faults.find_dead_spans(
+        power_kw, horizon, file, locate, diagnostics, is_plant=is_plant
+    )
+    return faults.find_glitches(power_kw, file, locate, diagnostics), is_dead
 
 
 def with_feed_in(
@@ -70,11 +55,8 @@ def with_feed_in(
     is still negative becomes a device that cannot be controlled, and takes over the ``masks`` of
     the load.
     """
-    loads, devices, hours = (
-        fields["load_p_mw"].copy(),
-        list(fields["devices"]),
-        fields["horizon"].hours,
-    )
+    loads = fields["load_p_mw"].copy()
+    devices = list(fields["devices"])
     for row, bus in enumerate(fields["network"].buses):
         name = str(bus.name)
         plants = [d for d in devices if d.bus == bus.name and hasattr(d, "available_mw")]
@@ -86,10 +68,8 @@ def with_feed_in(
         loads[row], surplus = net.clip(min=0.0), (-net).clip(min=0.0) + 0.0
         if not surplus.any():
             continue
-        where, energy = (
-            locate(int(surplus.argmax()), name),
-            f"{1e3 * surplus.sum() * hours:.4g} kWh",
-        )
+        where = locate(int(surplus.argmax()), name)
+        energy = f"{1e3 * surplus.sum() * fields['horizon'].hours:.4g} kWh"
         problem = f"is {format_power(-surplus.max())}"
         if name not in net_members and surplus.sum() <= _NEGATIVE_SHARE_MAX * loads[row].sum():
             diagnostics.add_warning(

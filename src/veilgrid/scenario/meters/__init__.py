@@ -1,9 +1,14 @@
 """The reader of meter files, which billing, backtests, forecasts and deployments share.
 
 :func:`~veilgrid.scenario.meters.reader.read_meters` is the entry point. The package
-:mod:`~veilgrid.scenario.series` turns a file into a table with timed rows. Its columns get their
-roles (:mod:`columns`, :mod:`meaning`), and each series of one meter and direction becomes a
-*channel* (:mod:`channels`). The channels of all files are put on one time axis (:mod:`period`,
-:mod:`combining`, :mod:`assembly`), and faults are marked (:mod:`faults`). What remains unclear
-becomes a question (:mod:`questions`).
+:mod:`~veilgrid.scenario.series` turns a file into timed rows. The steps from there are:
+
+1. The :mod:`columns` are sorted into numbers and texts. They get their :mod:`roles` from the
+   settings, then from their :mod:`values`, then from words, and so do :mod:`rows` in long form.
+2. Each series of one meter and role becomes one of the :mod:`channels`, in its :mod:`units`.
+3. The channels of all files are grouped by meter (:mod:`naming`, :mod:`doubts`), and put on the
+   intervals of one :mod:`period` (:mod:`combining`, :mod:`faults`).
+4. The :mod:`balance` of each meter gives its import and export (:mod:`assembly`).
+
+What remains unclear at any step becomes one of the :mod:`questions`.
 """

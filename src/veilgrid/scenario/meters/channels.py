@@ -1,67 +1,60 @@
 """Read the channels of a table: the series of one meter and role, in kWh, with their own times."""
 
 import re
-from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 import numpy as np
 from numpy.typing import NDArray
 
-from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.discovery import InputFile
-from veilgrid.scenario.meters.columns import Columns
-from veilgrid.scenario.meters.context import EMPTY_ROW_ADVICE, Context
-from veilgrid.scenario.meters.meaning.rows import RowGroup
-from veilgrid.scenario.meters.settings import FileSettings, advise
-from veilgrid.scenario.series import registers
+from veilgrid.scenario.meters import units
+from veilgrid.scenario.meters.columns import Table
+from veilgrid.scenario.meters.context import EMPTY_ROW_ADVICE
+from veilgrid.scenario.meters.model import group_by
+from veilgrid.scenario.meters.roles import assign_roles
+from veilgrid.scenario.meters.rows import split_rows
+from veilgrid.scenario.meters.settings import FileSettings, advise, ask_roles
+from veilgrid.scenario.meters.values import Column, never_falls
+from veilgrid.scenario.series import labels, registers
 from veilgrid.scenario.series.axis import ragged_row
-from veilgrid.scenario.series.labels import Label, meter_unit, unit_of_cell, unit_within
+from veilgrid.scenario.series.labels import Label
 from veilgrid.scenario.series.settings import Unclear
-from veilgrid.scenario.series.shapes import Grid
-from veilgrid.scenario.series.times import DAY, Axis, Fault, usual_step
-from veilgrid.tables.diagnostics import format_more_rows, format_names, quote_text
-from veilgrid.tables.numbers import NO_READING, Numbers, parse_columns
+from veilgrid.scenario.series.times import DAY, Axis, Fault
+from veilgrid.tables.diagnostics import format_more_rows, format_names
+from veilgrid.tables.numbers import Numbers, parse_columns
 from veilgrid.tables.reader import parse_quantity
-from veilgrid.tables.units import unit_of, unit_symbol
 
-UNIT_ADVICE: Final = "end the file's name with its unit, as in readings_kwh.csv"
-POWER_MIN_KW: Final = 0.005
-"""Hardly any meter has a lower average power."""
-_POWER_MAX_KW: Final = 1000.0
-_UNIT_DAYS_MIN: Final = 3
-_BUSY_SHARE_MIN: Final = 0.9
+_ESTIMATED: Final = re.compile(
+    r"\bL[23]\b|^E(ST)?$|ersatz|gesch(at|ätzt)|estim|fraglich|interpol|rechnerisch|substitut", re.I
+)
+_INVALID: Final = re.compile(
+    r"fehlt|fehlend|ungültig|nicht gültig|kein wert|invalid|not valid|missing|no data|ontbre|"
+    r"ongeldig|manquant|error|fehler|gestört",
+    re.IGNORECASE,
+)
 _STRIDES_MIN: Final = 3
 """This many equal distances in a row between a column's values show a longer interval."""
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(eq=False, repr=False, kw_only=True)
 class Channel:
     """The readings of one meter and role in one file.
 
     Attributes
     ----------
-    column
-        The header in the file.
-    key
-        What the setting ``columns`` calls it: the header, or in long form the cell of its rows.
+    column, key
+        The header, and what the setting ``columns`` calls it; in long form that is a cell.
     header_name
         The name that the headers of an export may hold.
-    edge
-        ``start`` or ``end``: what the times of the file mark.
+    edge, step
+        What the times of the file mark, ``start`` or ``end``, and their usual distance in minutes.
     label
         Its meaning, with the unit that was applied.
-    begins, ends
-        The instants between which each energy was measured.
-    kwh
-        NaN where a row has no reading.
-    step
-        The usual length of a row of the file, in minutes.
+    begins, ends, kwh
+        The instants between which each energy was measured. It is NaN without a reading.
     is_table
         True if the headers of the file name its meters.
-    is_empty_zero
-        True if an interval without a reading has no energy.
     """
 
     file: str
@@ -69,461 +62,346 @@ class Channel:
     key: str
     header_name: str
     edge: str
+    step: float
     label: Label
     settings: FileSettings
-    begins: Floats = field(repr=False)
-    ends: Floats = field(repr=False)
-    kwh: Floats = field(repr=False)
-    is_estimated: NDArray[np.bool_] = field(repr=False)
-    lines: NDArray[np.int32] = field(repr=False)
-    step: float
-    is_table: bool = False
-    is_empty_zero: bool = False
+    begins: Floats
+    ends: Floats
+    kwh: Floats
+    is_estimated: NDArray[np.bool_]
+    lines: NDArray[np.int32]
+    is_table: bool
+
+    @property
+    def is_named(self) -> bool:
+        """Whether its header or its cells name its meter, and not just by a metering point."""
+        return self.label.name not in ("", self.label.identifier)
+
+    def location(self, line: int = 0) -> str:
+        """Name the column, or its cell in a row, for a message."""
+        return f"{self.file}{f' row {line},' if line else ''} column {self.column}"
+
+    def unclear(self, problem: str, role: str, *otherwise: str, line: int = 0) -> Unclear:
+        """Return the question about its role, with the most likely one and any other remedy."""
+        return ask_roles(self.file, self.location(line), problem, {self.key: role}, *otherwise)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(eq=False, repr=False)
 class _Candidate:
     """A column within a group of rows. ``values`` are in kWh or kW, in the order of ``axis``."""
 
-    position: int
+    column: Column
+    key: str
     label: Label
     axis: Axis
     values: Floats
-    register: registers.RegisterKind | None
-    cell: str = ""
+    register: registers.RegisterKind | None = None
 
     @property
     def count(self) -> int:
         return int(np.count_nonzero(~np.isnan(self.values)))
 
     @property
-    def is_power(self) -> bool:
-        return not self.label.unit.endswith("h")
-
-    @property
     def is_register(self) -> bool:
         return self.register is not None or self.label.is_register
 
-
-def unit_of_file(file: InputFile) -> str:
-    """Return the unit that its caller gave a file, or else the one that its name contains."""
-    name = re.sub(r"(?i)(?<![\d_.-])[ _-]?\d{1,3}([.,]\d)? ?kw\b", "", file.name.rpartition("/")[2])
-    name = re.sub(r"KW[ _-]\d\d?(?!\d)", "", name)  # This is a calendar week.
-    parts = re.split(r"[\W_]+", name)[1:]
-    units = {meter_unit(part) for part in parts if part != "W"} - {""}
-    return meter_unit(file.unit) or (units.pop() if len(units) == 1 else "")
+    @property
+    def may_count_up(self) -> bool:
+        return self.is_register or (not self.label.is_power and never_falls(self.values))
 
 
 class TableReader:
     """The reader of the channels of one table."""
 
-    def __init__(
-        self, grid: Grid, file_unit: str, settings: FileSettings, context: Context
-    ) -> None:
-        self._grid, self._settings, self._context = grid, settings, context
-        self._file_unit, self._diagnostics = file_unit, context.diagnostics
-        self._cells, self._lines = grid.columns, grid.lines
-        self._first_fault = len(context.faults)
-        self._columns = Columns(grid, settings, context)
-        self._times = self._columns.times
-        self._numbers: list[Numbers] = []
-        needed = 1 + max(self._columns.labels) if self._columns.is_table else 0
-        self._ragged = [
-            row
-            for row in grid.ragged
-            if any(grid.rows[row][1][len(grid.header) :]) or len(grid.rows[row][1]) < needed
-        ]
+    def __init__(self, table: Table) -> None:
+        self._table, self._grid, self._settings = table, table.grid, table.settings
+        self._context, self._diagnostics = table.context, table.context.diagnostics
+        self._is_estimated: dict[Column, NDArray[np.bool_]] = {}
+        assign_roles(table)
+        self._groups = split_rows(table)
+        self._is_strict = table.names_meters and len(self._groups) == 1
 
-    def channels(self) -> list[Channel]:
+    def channels(self, file_unit: str) -> list[Channel]:
         """Return the channels that are needed; a total replaces its parts, for example."""
-        grid, columns = self._grid, self._columns
-        groups = columns.groups()
-        texts = [self._cells[position] for position in columns.labels]
-        for position, cells in zip(columns.labels, texts, strict=True):
-            if "ersatzwert" in "".join(grid.header[position + 1 : position + 2]).casefold():
-                substitutes = self._cells[position + 1]
-                cells[:] = [
-                    a or b * b[:1].isdigit() for a, b in zip(cells, substitutes, strict=True)
-                ]
-        parsed = parse_columns(grid.file, texts, grid.separator, self._diagnostics)
-        numbers = dict(zip(columns.labels, parsed, strict=True))
-        sizes = np.full(len(grid.rows), -1.0)
-        for column in parsed:
-            sizes = np.fmax(sizes, np.abs(column.values))
-        is_strict = columns.is_table and len(groups) == 1
-        self._numbers = parsed
-        self._marks = {position: columns.marked(position) for position in numbers}
-        scaled = {position: self._scaled(position, column) for position, column in numbers.items()}
-        candidates = []
-        for group in groups:
-            axis = self._times.axis(group.rows, sizes, is_strict=is_strict)
-            self._report_bad_cells(axis, numbers)
-            for position, (values, units) in scaled.items():
-                candidates.append(self._candidate(position, group, axis, values, units))
+        table = self._table
+        candidates = self._read_candidates(file_unit)
         chosen = self._choose(candidates)
         self._report_unread(candidates, chosen)
-        self._settle_invalid_rows()
-        if self._count_up_together(chosen):
-            kind = registers.RegisterKind("rising", 0, "")
-            chosen = [replace(own, register=kind) for own in chosen]
+        units.warn_of_unused_unit(table, [own.label.unit for own in chosen])
         self._check_registers(chosen)
+        has_registers = any(own.is_register for own in chosen)
+        if table.times.is_edge_open and not has_registers:
+            problem = "begins one interval after midnight, so its times may be starts or ends"
+            table.ask(table.times.location(), problem, times="end")
         includes_own_row = self._settings.times == "start" or any(
             registers.includes_own_row(own.values, own.axis)
             for own in chosen
             if own.register and own.register.kind == "daily"
         )
-        has_registers = any(own.is_register for own in chosen)
-        if self._times.is_edge_open and not has_registers:
-            problem = "begins one interval after midnight, so its times may be starts or ends"
-            where = self._times.location()
-            error = self._settings.unclear(grid.file, where, problem, times="end")
-            self._diagnostics.errors.append(error)
         return [
             self._from_register(own, includes_own_row=includes_own_row)
-            if own.is_register or (has_registers and not own.is_power and _never_falls(own.values))
-            else self._from_intervals(own, is_strict=is_strict)
+            if has_registers and own.may_count_up
+            else self._from_intervals(own)
             for own in chosen
         ]
 
-    def _report_unread(self, candidates: list[_Candidate], chosen: list[_Candidate]) -> None:
-        """Name every column of numbers that gives no channel, in long form with its rows."""
-        grid, names = self._grid, self._columns.unread()
-        read = {(own.position, id(own.axis)) for own in chosen}
-        positions = {own.position for own in chosen}
-        for own in candidates:
-            if (own.position, id(own.axis)) not in read and own.count:
-                rows = f" of {own.label.part or own.cell or own.label.name}"
-                names.append(grid.header[own.position] + rows * (own.position in positions))
-        if names:
-            problem = f"has columns that are not read: {format_names(dict.fromkeys(names))}"
-            self._diagnostics.add_warning(f"{grid.file} row {grid.header_line}", problem)
+    def _read_candidates(self, file_unit: str) -> list[_Candidate]:
+        table, grid = self._table, self._grid
+        texts = [self._cells(column.position) for column in table.columns]
+        parsed = parse_columns(grid.file, texts, grid.separator, self._diagnostics)
+        sizes = np.full(len(grid.rows), -1.0)
+        for numbers in parsed:
+            sizes = np.fmax(sizes, np.abs(numbers.values))
+        width = len(grid.header)
+        needed = 1 + table.columns[-1].position if table.names_meters else 0
+        cut = [(row, grid.rows[row][1]) for row in grid.ragged]
+        ragged = [row for row, cells in cut if any(cells[width:]) or len(cells) < needed]
+        read = []
+        for column, numbers in zip(table.columns, parsed, strict=True):
+            unit = units.column_unit(table, column, numbers, file_unit)
+            values = self._apply_status(column, numbers.values)
+            values[ragged if self._settings.skip_invalid else []] = np.nan
+            read.append((column, numbers, values, unit))
+        candidates = []
+        for group, rows in self._groups:
+            axis = table.times.axis(rows, sizes, is_strict=self._is_strict)
+            begins = axis.instants - axis.step * (axis.edge == "end")
+            for index in np.flatnonzero(np.isin(axis.rows, ragged))[:1000]:
+                self._context.faults.append(ragged_row(grid, axis.rows[index], begins[index]))
+            for column, numbers, values, unit in read:
+                self._report_bad_cells(column.position, numbers, axis, begins)
+                scaled = units.convert(table, column.position, values[axis.rows], axis.rows, unit)
+                candidates.append(self._candidate(column, group, axis, *scaled))
+        return candidates
 
-    def _settle_invalid_rows(self) -> None:
-        """Apply the setting ``skip_invalid`` to the faults of this table, or else propose it."""
-        file, faults = self._grid.file, self._context.faults
-        own = faults[self._first_fault :]
-        faults[self._first_fault :] = [fault for fault in own if not fault.is_skippable]
-        for fault in (fault for fault in own if fault.is_skippable):
-            if self._settings.skip_invalid:
-                self._diagnostics.add_warning(fault.where, f"is not read: {fault.problem}")
-            else:
-                advice = f"{fault.advice}; or {advise(file, 'skip_invalid = true')}"
-                proposal = {"skip_invalid": True}
-                faults.append(replace(fault, advice=advice, file=file, proposal=proposal))
+    def _cells(self, position: int) -> list[str]:
+        """Return the cells of a column. Empty ones take the substitute values beside them."""
+        cells = self._grid.columns[position]
+        if "ersatzwert" in "".join(self._grid.header[position + 1 : position + 2]).casefold():
+            pairs = zip(cells, self._grid.columns[position + 1], strict=True)
+            cells[:] = [cell or other * other[:1].isdigit() for cell, other in pairs]
+        return cells
 
-    def _report_bad_cells(self, axis: Axis, numbers: dict[int, Numbers]) -> None:
-        grid, faults = self._grid, self._context.faults
-        shift = axis.step * (axis.edge == "end")
-        for index in np.flatnonzero(np.isin(axis.rows, self._ragged))[:1000]:
-            faults.append(ragged_row(grid, axis.rows[index], axis.instants[index] - shift))
-        for position, column in numbers.items():
-            for index in (
-                np.flatnonzero(np.isnan(column.values[axis.rows])) if column.problems else ()
-            ):
-                row = axis.rows[index]
-                if problem := column.problems.get(self._cells[position][row], ""):
-                    where = grid.location(position, int(self._lines[row]))
-                    advice = "leave the cell empty if the reading is missing"
-                    if is_number := parse_quantity(self._cells[position][row])[0] > 0:
-                        advice = "save the file without thousands separators"
-                    instant = axis.instants[index] - shift
-                    faults.append(
-                        Fault(instant, where, problem, advice, is_skippable=not is_number)
-                    )
-
-    def _scaled(self, position: int, numbers: Numbers) -> tuple[Floats, Sequence[str] | str]:
-        """Return a column in kWh or kW, and its unit or that of each row."""
-        label, settings = self._columns.labels[position], self._settings
-        values = np.where(self._marks[position][1] & np.isnan(numbers.values), 0.0, numbers.values)
-        if len(invalid := np.flatnonzero(self._marks[position][2] & ~np.isnan(values))):
-            where = self._grid.location(position, int(self._lines[invalid[0]]))
+    def _apply_status(self, column: Column, values: Floats) -> Floats:
+        """Return the values that the columns of statuses leave, and note the estimated ones."""
+        table, grid = self._table, self._grid
+        flags = [other for other in table.texts if labels.QUALITY.search(table.words(other))]
+        if len(table.columns) > 1 and (len(flags) > 1 or grid.labels):
+            flags = [other for other in flags if other == column.position + 1]
+        is_estimated, is_zero, is_invalid = np.zeros((3, len(values)), bool)
+        for other in flags:
+            texts, is_substitute = table.texts[other], "ersatzwert" in table.words(other)
+            estimated = {text for text in texts if is_substitute or _ESTIMATED.search(text)}
+            is_estimated |= table.has_cell(other, estimated)
+            is_zero |= table.has_cell(other, filter(labels.NO_CONSUMPTION.fullmatch, texts))
+            is_invalid |= table.has_cell(other, filter(_INVALID.search, {*texts} - estimated))
+        self._is_estimated[column] = is_estimated
+        values = np.where(is_zero & np.isnan(values), 0.0, values)
+        if len(invalid := np.flatnonzero(is_invalid & ~np.isnan(values))):
+            where = grid.location(column.position, int(grid.lines[invalid[0]]))
             problem = "has a status that marks it as invalid, so it counts as missing"
             self._diagnostics.add_warning(where, problem + format_more_rows(len(invalid) - 1))
             values[invalid] = np.nan
-        if settings.skip_invalid:
-            values[self._ragged] = np.nan
-        if numbers.unit and not meter_unit(unit_symbol(numbers.unit)):
-            problem = "has cells in a unit that is not one of energy or power"
-            where, columns = self._grid.location(position), {self._grid.header[position]: "ignore"}
-            raise InputError([settings.unclear(self._grid.file, where, problem, columns=columns)])
-        unit = unit_symbol(numbers.unit) or meter_unit(settings.unit) or label.unit
-        cells = None if unit else self._columns.units(position)
-        if cells is None:
-            unit = unit or self._default_unit(position, np.nan_to_num(values))
-            return _in_kilo(values, unit), unit
-        texts, scaled = np.array(cells), np.full(len(values), np.nan)
-        stated = [text for text in dict.fromkeys(cells) if not NO_READING.fullmatch(text)]
-        units = {text: unit_of_cell(text) for text in stated}
-        units |= dict.fromkeys({*cells} - {*stated}, units[stated[0]] if len(stated) == 1 else "")
-        for text, symbol in units.items():
-            scaled[texts == text] = _in_kilo(values[texts == text], symbol or "kWh")
-        return scaled, [units[text] or f"?{text}" for text in cells]
+        return values
 
-    def _default_unit(self, position: int, values: Floats) -> str:
-        """Return the unit of a column whose header, cells and rows state none."""
-        grid, options, labels = self._grid, self._context.options, self._columns.labels
-        unit = self._columns.title.unit or grid.layout.unit or self._file_unit
-        unit = unit or meter_unit(options.unit)
-        if size_unit := labels[position].size_unit:
-            is_common = all(size_unit in (own.size_unit, own.unit) for own in labels.values())
-            if unit and unit != size_unit and not (is_common and len(labels) > 1):
-                problem = f"may be in {size_unit}, or in {unit} with a size in its name"
-                advice = f"add [{size_unit}] or [{unit}] to the header"
-                where = grid.location(position)
-                raise InputError([Unclear(where, problem, advice, grid.file, {"unit": unit})])
-            return size_unit
-        if not (unit or self._columns.is_table or re.search(r"\d\W*[kM]?W", grid.header[position])):
-            unit = unit_within(grid.header[position])
-        is_stated = self._columns.title.unit or grid.layout.unit
-        possible = None if is_stated else self._columns.possible_unit()
-        if unit and possible and unit != possible[0]:
-            problem = f"is read in {unit}, because {possible[0]} in {possible[1]} may be a code"
-            advice = "to confirm or correct that, " + advise(grid.file, 'unit = "..."')
-            self._diagnostics.add_warning(grid.file, problem, advice)
-        if not (unit or possible) and options.default_unit:
-            problem = f"states no unit and is read in {options.default_unit}"
-            self._diagnostics.add_warning(grid.file, problem, UNIT_ADVICE)
-        elif not (unit or possible) and self._is_plainly_kwh():
-            problem = "states no unit and is read in kWh, because no other unit fits its values"
-            self._diagnostics.add_warning(grid.file, problem, UNIT_ADVICE)
-        elif not unit and values.any():
-            advice = f"{UNIT_ADVICE}, or pass --unit"
-            is_large = np.median(np.abs(values[values != 0])) > 20 and not _never_falls(values)
-            is_log = (self._times.clock[self._times.is_dated] % 1 != 0).mean() > 0.5
-            proposal = {"unit": ("W" if is_log else "Wh") if is_large else "kWh"}
-            problem = "does not state its unit"
-            if possible:
-                problem += f"; {possible[0]} in {possible[1]} may be a code"
-            raise InputError([Unclear(grid.file, problem, advice, grid.file, proposal)])
-        return unit or options.default_unit or "kWh"
-
-    def _is_plainly_kwh(self) -> bool:
-        """Return whether the values of an export can only be a consumer's kilowatt-hours.
-
-        Hourly rows and registers leave only the scale open. In Wh the meter would draw less than
-        any does, and in MWh more than the limit. Unlike gas, electricity flows at all hours.
-        """
-        times = self._times
-        rows = np.flatnonzero(times.is_dated)
-        rows = rows[np.argsort(times.clock[rows], kind="stable")]
-        step = usual_step(times.clock[rows])
-        if self._columns.is_table or len(rows) * step < _UNIT_DAYS_MIN * DAY:
-            return False
-        power_kw = np.zeros(len(rows))
-        for column in self._numbers:
-            values = column.values[rows]
-            if _never_falls(values):
-                values = np.diff(values, prepend=np.nan)
-            elif step != 60:
-                return False
-            power_kw += np.nan_to_num(np.abs(values)) * 60 / step
-        limit_kw = self._context.options.power_max_kw
-        is_too_large = 1000 * power_kw.max() > (limit_kw if limit_kw < np.inf else _POWER_MAX_KW)
-        is_too_small = power_kw.mean() / 1000 < POWER_MIN_KW and (power_kw % 1).any()
-        return bool(is_too_large and is_too_small and np.mean(power_kw > 0) > _BUSY_SHARE_MIN)
+    def _report_bad_cells(
+        self, position: int, numbers: Numbers, axis: Axis, begins: Floats
+    ) -> None:
+        grid = self._grid
+        for index in (
+            np.flatnonzero(np.isnan(numbers.values[axis.rows])) if numbers.problems else ()
+        ):
+            cell = grid.columns[position][axis.rows[index]]
+            if problem := numbers.problems.get(cell):
+                where = grid.location(position, int(grid.lines[axis.rows[index]]))
+                advice = "leave the cell empty if the reading is missing"
+                if is_number := parse_quantity(cell)[0] > 0:
+                    advice = "save the file without thousands separators"
+                fault = Fault(begins[index], where, problem, advice, is_skippable=not is_number)
+                self._context.faults.append(fault)
 
     def _candidate(
-        self, position: int, group: RowGroup, axis: Axis, values: Floats, units: Sequence[str] | str
+        self, column: Column, group: Label, axis: Axis, values: Floats, unit: str
     ) -> _Candidate:
-        label, title, own = self._columns.labels[position], self._columns.title, values[axis.rows]
-        known = np.flatnonzero(~np.isnan(own))
-        if not isinstance(units, str):
-            stated = list(dict.fromkeys(units[row] for row in axis.rows[known])) or ["kWh"]
-            if len({unit.endswith("h") for unit in stated}) > 1 or min(stated).startswith("?"):
-                listed = format_names(quote_text(unit.lstrip("?")) for unit in stated)
-                problem = f"is in {listed}; either energy or power is needed"
-                raise InputError([Finding(self._grid.location(position), problem)])
-            units = stated[0]
-        role = label.role
+        """Complete the label of a column by the cells of its rows and by the titles."""
+        label, title, cumulative = column.label, self._table.title, self._settings.cumulative
+        role, name = label.role, group.name or label.name
         if role not in ("import", "export", "net") and not label.is_declared:
             is_stated = bool(title.text) or not (role or label.name)
             role = group.role or (title.role if is_stated else "") or role
-        if group.name and label.name and len(self._columns.labels) > 1:
-            group = replace(group, name=f"{group.name} {label.name}")
+        if group.name and label.name and len(self._table.columns) > 1:
+            name = f"{group.name} {label.name}"
+        may_count = cumulative is not False and unit.endswith("h")
         label = replace(
             label,
-            name=group.name or label.name,
+            name=name,
             identifier=label.identifier or group.identifier or title.identifier * (not label.name),
             role=role,
             part=group.part or label.part,
-            unit=units,
+            unit=unit,
             sign=label.sign * group.sign,
+            is_register=may_count and bool(label.is_register or cumulative),
         )
-        register = None
-        if self._settings.cumulative is False or not units.endswith("h"):
-            label = replace(label, is_register=False)
-        elif len(known):
-            # The load of a planned day may be a made-up ramp.
-            must_be_sure = self._context.options.only_load
-            register = registers.find_register(own, axis, must_be_sure=must_be_sure)
-            label = replace(label, is_register=label.is_register or bool(self._settings.cumulative))
-        return _Candidate(position, label, axis, own, register, group.cell)
+        # The load of a planned day may be a made-up ramp.
+        must_be_sure = self._context.options.only_load
+        kind = (
+            registers.find_register(values, axis, must_be_sure=must_be_sure) if may_count else None
+        )
+        return _Candidate(column, group.text or column.header, label, axis, values, kind)
 
     def _choose(self, candidates: list[_Candidate]) -> list[_Candidate]:
         """Choose among the columns that describe the same energy."""
-        alternatives: dict[tuple[str, str, bool], list[_Candidate]] = {}
-        roles = {
-            (own.label.name, own.label.role) for own in candidates if not own.label.is_residual
-        }
-        for candidate in candidates:
-            own, name = candidate, candidate.label.name
-            is_like_load = (
-                own.label.is_residual
-                if own.label.role == "import"
-                else own.is_register and not own.label.role
-            )
+        roles = {(c.label.name, c.label.role) for c in candidates if not c.label.is_residual}
+        for own in candidates:
+            label, name = own.label, own.label.name
+            is_like_load = label.is_residual if label.role == "import" else own.is_register
+            is_like_load &= label.role in ("", "import")
             if is_like_load and (name, "consumption") in roles and (name, "import") not in roles:
-                own = replace(own, label=replace(own.label, role="consumption"))
-            key = own.label.name, own.label.role, own.label.is_residual
-            alternatives.setdefault(key, []).append(own)
-        return [own for group in alternatives.values() for own in self._best_of(group)]
+                own.label = replace(label, role="consumption")
+        groups = group_by(candidates, lambda c: (c.label.name, c.label.role, c.label.is_residual))
+        return [own for group in groups.values() for own in self._best_of(group)]
 
-    def _best_of(self, group: list[_Candidate]) -> list[_Candidate]:
+    def _best_of(self, options: list[_Candidate]) -> list[_Candidate]:
         """Return the total, or else its parts, of the columns of one meter and role."""
-        if len(group) == 1 or self._grid.labels:
-            return group
-        options = group
-        if all(own.label.is_declared for own in group):
-            return group
-        if not self._columns.is_table:
-            filled = [own for own in group if own.count] or group[:1]
+        if len(options) == 1 or self._grid.labels or all(c.label.is_declared for c in options):
+            return options
+        if not self._table.names_meters:
+            filled = [own for own in options if own.count] or options[:1]
             options = [own for own in filled if np.nan_to_num(own.values).any()] or filled
             most = max(own.count for own in options)
             options = [own for own in options if own.label.part or 2 * own.count >= most]
             has_registers = any(own.is_register for own in options)
-            counts_up = [
-                own.is_register or (has_registers and _never_falls(own.values)) for own in options
-            ]
+            counters = [own for own in options if has_registers and own.may_count_up]
             # A register also knows the energy of the rows in which the other column is empty.
-            has_gaps = any(
-                np.isnan(own.values[1:]).any() and not is_register
-                for own, is_register in zip(options, counts_up, strict=True)
-            )
-            ranks = [
-                (is_register != has_gaps, own.is_power)
-                for own, is_register in zip(options, counts_up, strict=True)
-            ]
-            options = [own for own, rank in zip(options, ranks, strict=True) if rank == min(ranks)]
+            has_gaps = any(np.isnan(c.values[1:]).any() for c in options if c not in counters)
+            ranks = group_by(options, lambda c: ((c in counters) != has_gaps, c.label.is_power))
+            options = ranks[min(ranks)]
         options = [own for own in options if not own.label.part] or options
         if len({own.label.part for own in options}) < len(options):
-            headers = format_names(self._grid.header[own.position] for own in options)
-            problem = f"has several columns for the same energy: {headers}"
-            advice = f"keep one of them, or {advise(self._grid.file, 'ignore = [...]')}"
-            where = f"{self._grid.file} row {self._grid.header_line}"
-            others = [self._grid.header[own.position] for own in options[1:]]
-            proposal = {"columns": dict.fromkeys(others, "ignore")}
-            raise InputError([Unclear(where, problem, advice, self._grid.file, proposal)])
+            headers = [own.column.header for own in options]
+            problem = f"has several columns for the same energy: {format_names(headers)}"
+            others = dict.fromkeys(headers[1:], "ignore")
+            self._table.ask(
+                self._table.header_location, problem, "keep one of them", columns=others
+            )
         return options
 
-    def _count_up_together(self, chosen: list[_Candidate]) -> bool:
-        """Recognise short registers: both directions are always positive, and neither falls."""
-        return (
-            self._settings.cumulative is None
-            and not self._columns.is_table
-            and {"import", "export"} <= {own.label.role for own in chosen}
-            and all(len(own.values) > 3 and (own.values > 0).all() for own in chosen)
-            and all(_never_falls(own.values) and not own.is_power for own in chosen)
-            and any(np.count_nonzero(np.diff(own.values)) > 1 for own in chosen)
-        )
+    def _report_unread(self, candidates: list[_Candidate], chosen: list[_Candidate]) -> None:
+        """Name every column of numbers that gives no channel, in long form with its rows."""
+        table, read = self._table, {own.column for own in chosen}
+        positions = {column.position for column in table.columns}
+        names = [
+            header or f"column {position + 1}"
+            for position, header in enumerate(self._grid.header)
+            if position not in positions and table.may_hold_readings(position)
+        ]
+        used = set(chosen)
+        for own in (own for own in candidates if own not in used and own.count):
+            rows = f" of {own.label.part or own.key}" if own.column in read else ""
+            names.append(own.column.header + rows)
+        if names:
+            problem = f"has columns that are not read: {format_names(dict.fromkeys(names))}"
+            self._diagnostics.add_warning(table.header_location, problem)
 
     def _check_registers(self, chosen: list[_Candidate]) -> None:
         """Reject what only looks like a register: a doubtful one, or one among interval values."""
-        has_intervals = any(
-            not own.is_register and not own.is_power and not _never_falls(own.values)
-            for own in chosen
-        )
+        if self._count_up_together(chosen):
+            for own in chosen:
+                own.register = registers.RegisterKind("rising", 0, "")
+        has_intervals = any(not (own.may_count_up or own.label.is_power) for own in chosen)
         has_intervals &= not self._context.options.allows_mixed_registers
         for own in chosen:
             if own.register is None or own.label.is_register:
                 continue
-            if own.register.is_doubtful or (has_intervals and self._columns.is_table):
-                file, header = self._grid.file, self._grid.header[own.position]
+            if own.register.is_doubtful or (has_intervals and self._table.names_meters):
+                file, header = self._grid.file, own.column.header
                 row = own.axis.rows[np.flatnonzero(~np.isnan(own.values))[own.register.index]]
                 advice = (
                     f"if they are, add the word cumulative to the header or "
                     f"{advise(file, 'cumulative = true')}; if they are interval values, write "
                     f"cumulative = false there, or give them as power in a column {header} [kW]"
                 )
-                where = self._grid.location(own.position, int(self._lines[row]))
+                where = self._grid.location(own.column.position, int(self._grid.lines[row]))
                 proposal = {"cumulative": not has_intervals and own.register.kind != "sawtooth"}
                 self._context.faults.append(
                     Fault(np.nan, where, own.register.reason, advice, file=file, proposal=proposal)
                 )
 
-    def _channel(
-        self, own: _Candidate, rows: NDArray[np.int64], spans: tuple[Floats, Floats], kwh: Floats
-    ) -> Channel:
-        is_zero = self._grid.layout.is_empty_zero and self._settings.missing != "estimate"
-        return Channel(
-            file=self._grid.file,
-            column=self._grid.header[own.position],
-            key=own.cell or self._grid.header[own.position],
-            header_name=self._columns.header_name,
-            edge=own.axis.edge,
-            label=own.label,
-            settings=self._settings,
-            begins=spans[0],
-            ends=spans[1],
-            kwh=kwh if own.label.sign > 0 else 0.0 - kwh,
-            is_estimated=self._marks[own.position][0][rows],
-            lines=self._lines[rows],
-            step=own.axis.step,
-            is_table=self._columns.is_table,
-            is_empty_zero=is_zero or self._settings.missing == "zero",
+    def _count_up_together(self, chosen: list[_Candidate]) -> bool:
+        """Recognise short registers: both directions are always positive, and neither falls."""
+        return (
+            self._settings.cumulative is None
+            and not self._table.names_meters
+            and {"import", "export"} <= {own.label.role for own in chosen}
+            and all(len(own.values) > 3 and (own.values > 0).all() for own in chosen)
+            and all(never_falls(own.values) and not own.label.is_power for own in chosen)
+            and any(np.count_nonzero(np.diff(own.values)) > 1 for own in chosen)
         )
 
-    def _from_intervals(self, own: _Candidate, *, is_strict: bool) -> Channel:
+    def _channel(
+        self, own: _Candidate, rows: NDArray[np.int64], begins: Floats, ends: Floats, kwh: Floats
+    ) -> Channel:
+        channel = Channel(
+            file=self._grid.file,
+            column=own.column.header,
+            key=own.key,
+            header_name=self._table.header_name,
+            edge=own.axis.edge,
+            step=own.axis.step,
+            label=own.label,
+            settings=self._settings,
+            begins=begins,
+            ends=ends,
+            kwh=kwh if own.label.sign > 0 else 0.0 - kwh,
+            is_estimated=self._is_estimated[own.column][rows],
+            lines=self._grid.lines[rows],
+            is_table=self._table.names_meters,
+        )
+        if len(lengths := (ends - begins)[~np.isnan(kwh)]):
+            self._table.check_step(channel.location(), "reading", float(np.median(lengths)))
+        return channel
+
+    def _from_intervals(self, own: _Candidate) -> Channel:
         axis, values, rows = own.axis, own.values, own.axis.rows
         is_end, instants = axis.edge == "end", axis.instants
         lengths = axis.lengths()
         if not axis.is_even:
-            if is_strict and not self._context.options.allows_gaps:
-                self._require_even_rows(own)
+            self._require_even_rows(own)
             lengths = np.where(lengths >= DAY - 60, axis.step, lengths)
-        is_exclusive = bool(own.label.part)  # A tariff register is empty outside its hours.
-        if np.isnan(values).any() and not is_exclusive:
+        if np.isnan(values).any() and not own.label.part:  # A tariff is empty outside its hours.
             keep, lengths = _with_longer_rows(instants, lengths, values, is_end=is_end)
             instants, values, rows = instants[keep], values[keep], rows[keep]
         spans = (instants - lengths, instants) if is_end else (instants, instants + lengths)
-        return self._channel(own, rows, spans, values * (lengths / 60) if own.is_power else values)
+        kwh = values * (lengths / 60) if own.label.is_power else values
+        return self._channel(own, rows, *spans, kwh)
 
     def _require_even_rows(self, own: _Candidate) -> None:
         """Reject the gaps of a prepared table, in which a missing row is probably a mistake."""
-        axis, steps = own.axis, np.diff(own.axis.instants)
-        if self._settings.missing or own.position != min(self._columns.labels):
+        axis, options = own.axis, self._context.options
+        is_decided = options.allows_gaps or self._settings.missing or own.is_register
+        if is_decided or not self._is_strict or own.column is not self._table.columns[0]:
             return
-        shift = axis.step * (axis.edge == "end")
-        for index in np.flatnonzero(steps != axis.step)[:1000]:
-            fault = self._times.uneven_rows(axis, int(index), shift)
-            if fault.proposal and self._context.options.estimates_gaps:
+        for index in np.flatnonzero(np.diff(axis.instants) != axis.step)[:1000]:
+            fault = self._table.times.uneven_rows(
+                axis, int(index), axis.step * (axis.edge == "end")
+            )
+            if fault.proposal and options.estimates_gaps:
                 fault = replace(fault, advice=fault.advice + EMPTY_ROW_ADVICE)
             self._context.faults.append(fault)
 
     def _from_register(self, own: _Candidate, *, includes_own_row: bool) -> Channel:
         """Take the differences of a register's readings."""
-        register = registers.Register(self._grid, own.position, own.axis, self._diagnostics)
+        register = registers.Register(self._grid, own.column.position, own.axis, self._diagnostics)
         kind = own.register.kind if own.register else "rising"
         spans = register.differences(own.values, kind, includes_own_row=includes_own_row)
         if spans is None:
-            own = replace(own, values=np.full(len(own.values), np.nan))
-            return self._from_intervals(own, is_strict=False)
+            return self._from_intervals(replace(own, values=np.nan * own.values))
         if own.register and not own.label.is_register:
             register.warn_of_guess(self._settings)
-        own = replace(own, label=replace(own.label, is_register=True))
-        channel = self._channel(own, spans.rows, (spans.begins, spans.ends), spans.kwh)
-        return replace(channel, is_estimated=channel.is_estimated | spans.is_restart)
-
-
-def _never_falls(values: Floats) -> bool:
-    """Return whether a column may be the register of a meter that is idle most of the time."""
-    changes = np.diff(values[~np.isnan(values)])
-    return not (changes < 0).any()
-
-
-def _in_kilo(values: Floats, symbol: str) -> Floats:
-    unit = unit_of(symbol)
-    factor = float(unit.size * 1000) if unit else 1.0
-    return values * factor if factor >= 1 else values / round(1 / factor)
+        own.label = replace(own.label, is_register=True)
+        channel = self._channel(own, spans.rows, spans.begins, spans.ends, spans.kwh)
+        channel.is_estimated |= spans.is_restart
+        return channel
 
 
 def _with_longer_rows(

@@ -1,54 +1,62 @@
 """Put channels on the intervals of a horizon, and combine those of one meter and role."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
+from typing import NoReturn
 
 import numpy as np
 from numpy.typing import NDArray
 
+from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.meters.channels import Channel
-from veilgrid.scenario.meters.model import Quality, UnclearFlow
+from veilgrid.scenario.meters.model import Quality, group_by
 from veilgrid.scenario.meters.settings import advise
 from veilgrid.scenario.series.resampling import Overlap
-from veilgrid.scenario.series.settings import Unclear
-from veilgrid.scenario.series.times import format_instant
 from veilgrid.tables.diagnostics import Diagnostics, format_more_rows
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(repr=False)
 class Series:
-    """Energies by interval, with their quality and their rows in the file of ``channel``."""
+    """Energies by interval, with their quality and their rows in the file of ``channel``.
+
+    A message is about its column, or about the intervals that a mask marks.
+    """
 
     channel: Channel
-    kwh: Floats = field(repr=False)
-    quality: NDArray[np.uint8] = field(repr=False)
-    lines: NDArray[np.int32] = field(repr=False)
+    kwh: Floats
+    quality: NDArray[np.uint8]
+    lines: NDArray[np.int32]
+    diagnostics: Diagnostics
 
-    def location(self, interval: int | None = None) -> str:
-        """Name the column, or the cell of an interval, for a message."""
-        line = 0 if interval is None else int(self.lines[interval])
-        row = f" row {line}," if line else ""
-        return f"{self.channel.file}{row} column {self.channel.column}"
+    def location(self, interval: int) -> str:
+        """Name the cell of an interval, for a message."""
+        return self.channel.location(int(self.lines[interval]))
 
-    def unclear(
-        self, problem: str, advice: str, role: str, kind: type[Unclear] = UnclearFlow
-    ) -> Unclear:
-        """Return an error about the series that the proposed ``role`` would remove."""
-        proposal = {"columns": {self.channel.key: role}}
-        return kind(self.location(), problem, advice, self.channel.file, proposal)
+    def advise(self, setting: str) -> str:
+        """Return the remedy that consists in a setting for its file."""
+        return advise(self.channel.file, setting)
 
-    def filled_from(self, other: "Series") -> "Series":
-        """Take the missing and the estimated intervals from a series that has better ones."""
-        is_better = other.quality < self.quality
-        is_same_file = other.channel.file == self.channel.file
-        return Series(
-            self.channel,
-            np.where(is_better, other.kwh, self.kwh),
-            np.where(is_better, other.quality, self.quality),
-            np.where(is_better, other.lines * is_same_file, self.lines),
-        )
+    def warn(self, problem: str, advice: str = "", mask: NDArray[np.bool_] | None = None) -> None:
+        """Warn of the column, or of the marked intervals if there are any."""
+        if mask is None:
+            self.diagnostics.add_warning(self.channel.location(), problem, advice)
+        elif mask.any():
+            problem += format_more_rows(int(mask.sum()) - 1)
+            self.diagnostics.add_warning(self.location(int(mask.argmax())), problem, advice)
+
+    def ask(
+        self, problem: str, role: str, *otherwise: str, mask: NDArray[np.bool_] | None = None
+    ) -> NoReturn:
+        """Raise the question about its role, with the most likely one and any other remedy."""
+        line = 0 if mask is None else int(self.lines[mask.argmax()])
+        problem += "" if mask is None else format_more_rows(int(mask.sum()) - 1)
+        raise InputError([self.channel.unclear(problem, role, *otherwise, line=line)])
+
+    def __sub__(self, other: "Series") -> "Series":
+        quality = np.maximum(self.quality, other.quality)
+        return replace(self, kwh=(self.kwh - other.kwh).round(12), quality=quality)
 
 
 def resample(channel: Channel, horizon: Horizon, diagnostics: Diagnostics) -> Series:
@@ -68,32 +76,37 @@ def resample(channel: Channel, horizon: Horizon, diagnostics: Diagnostics) -> Se
     quality[~overlap.covers(is_known)] = Quality.MISSING
     if is_long.any():
         first = int(is_long.argmax())
-        where = f"{channel.file} row {channel.lines[rows[first]]}, column {channel.column}"
+        where = channel.location(int(channel.lines[rows[first]]))
         problem = (
             f"covers {lengths[first]:g} minutes, so its energy is spread evenly over "
             f"intervals of {step} minutes{format_more_rows(int(is_long.sum()) - 1)}"
         )
         diagnostics.add_warning(where, problem)
-    return Series(channel, energy, quality, overlap.first_lines(channel.lines[rows]))
+    return Series(channel, energy, quality, overlap.first_lines(channel.lines[rows]), diagnostics)
 
 
 def combine(channels: Sequence[Channel], horizon: Horizon, diagnostics: Diagnostics) -> Series:
-    """Join the channels of one meter and role: add up the parts, and merge the files."""
-    by_source: dict[tuple[bool, str, int], list[Series]] = {}
-    for index, channel in enumerate(channels):
-        key = channel.label.is_residual, channel.file, -1 if channel.label.part else index
-        by_source.setdefault(key, []).append(resample(channel, horizon, diagnostics))
+    """Join the channels of one meter and role: add up the parts, and merge the files.
+
+    A better reading replaces a worse one. What remains after an allocation only fills gaps.
+    """
+    ordered = sorted(channels, key=lambda c: (c.label.is_residual, c.file, not c.label.part))
+    sources = group_by(ordered, lambda c: (c.label.is_residual, c.file) if c.label.part else c)
     result, *others = (
-        _without_fragments(_add_parts(by_source[key]), diagnostics) for key in sorted(by_source)
+        _without_fragments(_add_parts([resample(c, horizon, diagnostics) for c in parts]))
+        for parts in sources.values()
     )
     for other in others:
+        is_better = other.quality < result.quality
         if other.channel.label.is_residual == result.channel.label.is_residual:
-            _check_agreement(result, other, horizon, diagnostics)
+            _check_agreement(result, other, horizon)
         else:
-            other = replace(
-                other, quality=np.where(np.isnan(result.kwh), other.quality, 255).astype(np.uint8)
-            )
-        result = result.filled_from(other)
+            is_better &= np.isnan(result.kwh)
+        result.kwh[is_better] = other.kwh[is_better]
+        result.quality[is_better] = other.quality[is_better]
+        result.lines[is_better] = other.lines[is_better] * (
+            other.channel.file == result.channel.file
+        )
     return result
 
 
@@ -107,42 +120,40 @@ def _add_parts(parts: Sequence[Series]) -> Series:
     if is_empty[:, has_any].any(axis=0).sum() > 0.5 * has_any.sum():
         quality[is_empty & has_any] = Quality.MEASURED
     lines = np.max([part.lines for part in parts], axis=0)
-    return Series(parts[0].channel, kwh.sum(axis=0).round(12), quality.max(axis=0), lines)
+    return replace(
+        parts[0], kwh=kwh.sum(axis=0).round(12), quality=quality.max(axis=0), lines=lines
+    )
 
 
-def _without_fragments(series: Series, diagnostics: Diagnostics) -> Series:
+def _without_fragments(series: Series) -> Series:
     """Report the energy in missing intervals, and clear it unless absent readings are zero."""
     is_missing = series.quality == Quality.MISSING
     is_fragment = is_missing & (series.kwh != 0)
     if series.channel.settings.missing == "zero":
         series.quality[is_fragment] = Quality.ESTIMATED
         is_missing &= ~is_fragment
-    elif is_fragment.any():
-        problem = (
-            f"is not used because it covers only a part of an interval"
-            f"{format_more_rows(int(is_fragment.sum()) - 1)}, with "
-            f"{np.abs(series.kwh[is_fragment]).sum():.6g} kWh in all"
+    else:
+        lost = f"with {np.abs(series.kwh[is_fragment]).sum():.6g} kWh in all"
+        problem = f"is not used because it covers only a part of an interval, {lost}"
+        series.warn(
+            problem, "if the rest is zero, " + series.advise('missing = "zero"'), is_fragment
         )
-        advice = "if the rest is zero, " + advise(series.channel.file, 'missing = "zero"')
-        diagnostics.add_warning(series.location(int(is_fragment.argmax())), problem, advice)
     series.kwh[is_missing] = np.nan
     return series
 
 
-def _check_agreement(
-    first: Series, second: Series, horizon: Horizon, diagnostics: Diagnostics
-) -> None:
+def _check_agreement(first: Series, second: Series, horizon: Horizon) -> None:
     """Reject two files that give different readings of the same quality for one interval."""
     differing = np.flatnonzero(
         (np.abs(first.kwh - second.kwh) > 1e-6) & (first.quality == second.quality)
     )
     if len(differing):
-        interval, file = int(differing[0]), second.channel.file
-        when = format_instant(horizon.local_time(interval).timestamp() / 60, horizon.zone)
+        interval = int(differing[0])
+        when = f"{horizon.local_time(interval):%Y-%m-%d %H:%M}"
         problem = (
             f"is {second.kwh[interval]:g} kWh at {when}, but another reading of the same meter, in "
             f"{first.location(interval)}, is {first.kwh[interval]:g} kWh"
             f"{format_more_rows(len(differing) - 1)}"
         )
-        advice = f"""remove the older file; if the meters differ, {advise(file, 'name = "..."')}"""
-        diagnostics.add_error(second.location(interval), problem, advice)
+        advice = "remove the older file; if the meters differ, " + second.advise('name = "..."')
+        raise InputError([Finding(second.location(interval), problem, advice)])

@@ -1,11 +1,16 @@
 """Find readings that are probably not true: glitches, and sensors that are dead or stuck."""
 
+from collections.abc import Callable
 from typing import Final
 
 import numpy as np
 from numpy.typing import NDArray
 
+from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
+from veilgrid.scenario.meters.settings import advise
+from veilgrid.tables.diagnostics import Diagnostics, format_more_rows
+from veilgrid.tables.units import format_power
 
 GLITCH_KW_MIN: Final = 45.0
 """A household's connection of 3 x 63 A delivers less than this, so a charger is no glitch."""
@@ -21,32 +26,57 @@ _RHYTHM_SHARE_MIN: Final = 0.05
 """A consumer's hours of the day differ by at least this share of the variance of its days."""
 
 
-def find_glitches(power_kw: Floats) -> NDArray[np.bool_]:
-    """Mark a few readings that are far above all others, and above any household's power."""
+def find_glitches(
+    power_kw: Floats, file: str, locate: Callable[[int], str], diagnostics: Diagnostics
+) -> NDArray[np.bool_]:
+    """Mark and report a few readings that are far above all others, and any household's power."""
     sizes = np.nan_to_num(np.abs(power_kw))
     if sizes.max(initial=0.0) <= GLITCH_KW_MIN or np.count_nonzero(sizes) < _READINGS_MIN:
         return np.zeros(len(sizes), bool)
     rare = max(4, int(_GLITCH_SHARE_MAX * len(sizes)))
     usual = np.sort(sizes)[-min(rare, int(np.count_nonzero(sizes)) // 4) - 1]
-    return np.asarray(sizes > max(GLITCH_KW_MIN, _GLITCH_FACTOR * usual))
+    is_glitch = np.asarray(sizes > max(GLITCH_KW_MIN, _GLITCH_FACTOR * usual))
+    if is_glitch.any():
+        first, more = int(is_glitch.argmax()), format_more_rows(int(is_glitch.sum()) - 1)
+        power = format_power(power_kw[first] / 1e3)
+        problem = f"is {power} on average, far above its other readings, and is left out{more}"
+        advice = "correct it; if it is true, " + advise(file, 'outliers = "keep"')
+        diagnostics.add_warning(locate(first), problem, advice)
+    return is_glitch
 
 
-def find_dead_spans(activity: Floats, hours: float, *, is_plant: bool) -> NDArray[np.bool_]:
-    """Mark long runs of one value in a series that otherwise moves; ``hours`` is the interval.
+def find_dead_spans(
+    power_kw: Floats,
+    horizon: Horizon,
+    file: str,
+    locate: Callable[[int], str],
+    diagnostics: Diagnostics,
+    *,
+    is_plant: bool,
+) -> NDArray[np.bool_]:
+    """Mark and report long runs of one value in a series that otherwise moves.
 
-    ``activity`` is a meter's import plus its export. A load is hardly ever exactly zero or
-    constant for a day. A plant is zero every night, but seldom for days.
+    A load is hardly ever exactly zero or constant for a day. A plant is zero every night, but
+    seldom for days.
     """
-    starts = np.flatnonzero(np.diff(activity, prepend=np.nan) != 0)
-    lengths = np.diff(starts, append=len(activity))
-    needed = np.where((activity[starts] == 0) & is_plant, _DARK_HOURS_MIN, _DEAD_HOURS_MIN)
-    is_dead = np.repeat(lengths * hours >= needed, lengths)
-    is_other = ~is_dead & ~np.isnan(activity)
-    if not is_dead.any() or is_other.sum() * hours < _DEAD_HOURS_MIN / 2:
-        return np.zeros(len(activity), bool)
+    starts = np.flatnonzero(np.diff(power_kw, prepend=np.nan) != 0)
+    lengths = np.diff(starts, append=len(power_kw))
+    run_hours = np.repeat(lengths * horizon.hours, lengths)
+    is_dead = run_hours >= np.where((power_kw == 0) & is_plant, _DARK_HOURS_MIN, _DEAD_HOURS_MIN)
+    others = run_hours[~is_dead & ~np.isnan(power_kw)]
     # A meter that often rests for hours, such as that of a charger, may also rest for days.
-    rests = np.repeat(lengths * hours >= (20 if is_plant else 4), lengths)
-    return np.asarray(is_dead & (rests[is_other].mean() <= _IDLE_SHARE_MAX))
+    is_busy = len(others) * horizon.hours >= _DEAD_HOURS_MIN / 2
+    is_dead &= is_busy and np.mean(others >= (20 if is_plant else 4)) <= _IDLE_SHARE_MAX
+    if is_dead.any():
+        first, hours = int(is_dead.argmax()), is_dead.sum() * horizon.hours
+        problem = (
+            f"stays at {format_power(power_kw[first] / 1e3)} from "
+            f"{horizon.local_time(first):%Y-%m-%d %H:%M} on, for {hours:g} hours in all, as a "
+            "dead sensor does"
+        )
+        advice = "empty the cells if they are wrong; otherwise " + advise(file, 'outliers = "keep"')
+        diagnostics.add_warning(locate(first), problem, advice)
+    return np.asarray(is_dead)
 
 
 def looks_solar(kwh: Floats, hour_of_day: NDArray[np.int64]) -> bool:

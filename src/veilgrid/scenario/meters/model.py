@@ -1,9 +1,9 @@
 """The options and the result of the meter reader."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
@@ -15,6 +15,9 @@ from veilgrid.tables.encoding import fold_name
 
 DIRECTIONS: Final = ("import", "export", "net")
 """What the positive numbers of a series mean. In a ``net`` series, feed-in is negative."""
+SUBSTATION: Final = "substation"
+_Item = TypeVar("_Item")
+_Key = TypeVar("_Key")
 
 
 class Quality(IntEnum):
@@ -47,8 +50,6 @@ class MeterOptions:
         The unit that is assumed, with a warning, if there is no other.
     names
         Known names of members or meters. A column with such a name is always a meter.
-    required
-        Those of the ``names`` that the files must have.
     only_names
         True if the other columns of a table that has some of the ``names`` are not needed.
     power_max_kw
@@ -76,7 +77,6 @@ class MeterOptions:
     is_zone_assumed: bool = False
     default_unit: str = ""
     names: Sequence[str] = ()
-    required: Sequence[str] = ()
     only_names: bool = False
     power_max_kw: float = float("inf")
     minutes_max: int = 60
@@ -100,8 +100,6 @@ class Meter:
         Its other names, such as the metering point if it is named after its file.
     metering_points
         The identifiers of its metering points that the files state.
-    owner
-        The name of the customer, if the file states one.
     is_named
         False for the export of one meter, which is named after its file or its metering point.
     import_kwh, export_kwh
@@ -129,7 +127,6 @@ class Meter:
     directions: tuple[str, ...] = ("net",)
     aliases: tuple[str, ...] = ()
     metering_points: tuple[str, ...] = ()
-    owner: str = ""
     is_named: bool = True
     generation_kwh: Floats | None = field(default=None, repr=False)
     load_kwh: Floats | None = field(default=None, repr=False)
@@ -196,11 +193,6 @@ class MeterData:
 
     def _summarise(self, meter: Meter) -> dict[str, Any]:
         known = np.flatnonzero(meter.quality != Quality.MISSING)
-        start, end = (
-            (self.horizon.local_time(int(edge)).isoformat() for edge in (known[0], known[-1] + 1))
-            if len(known)
-            else (None, None)
-        )
         counts = np.bincount(meter.quality, minlength=len(Quality))
         return {
             "meter": meter.name,
@@ -208,8 +200,8 @@ class MeterData:
             "direction": " and ".join(meter.directions),
             "unit": meter.reading,
             "read_as": dict(meter.read_as),
-            "start": start,
-            "end": end,
+            "start": self.horizon.local_time(int(known[0])).isoformat() if len(known) else None,
+            "end": self.horizon.local_time(int(known[-1]) + 1).isoformat() if len(known) else None,
             "import_kwh": round(float(np.nansum(meter.import_kwh)), 6),
             "export_kwh": round(float(np.nansum(meter.export_kwh)), 6),
             "estimated_intervals": int(counts[Quality.ESTIMATED]),
@@ -232,3 +224,11 @@ def describe_meter(entry: Mapping[str, Any]) -> str:
         f"{entry['meter']}: {entry['direction']} in {entry['unit']}, {start} to {end}, "
         f"{entry['import_kwh']:.1f} kWh drawn, {entry['export_kwh']:.1f} kWh fed in{''.join(flaws)}"
     )
+
+
+def group_by(items: Iterable[_Item], key: Callable[[_Item], _Key]) -> dict[_Key, list[_Item]]:
+    """Return the items of each key, in their order."""
+    groups: dict[_Key, list[_Item]] = {}
+    for item in items:
+        groups.setdefault(key(item), []).append(item)
+    return groups

@@ -2,23 +2,52 @@
 
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import UTC
 from itertools import combinations, takewhile
+from typing import Final
 
 import numpy as np
 
 from veilgrid.scenario.meters.channels import Channel
 from veilgrid.scenario.meters.context import Context
-from veilgrid.scenario.meters.meaning.values import Profile
-from veilgrid.scenario.meters.settings import advise
+from veilgrid.scenario.meters.model import group_by
+from veilgrid.scenario.meters.values import Column
 from veilgrid.scenario.series import labels
 from veilgrid.scenario.series.labels import EXTENSIONS, METERING_POINT, name_of_file, role_of
 from veilgrid.scenario.series.layouts import GENERIC
-from veilgrid.scenario.series.settings import Unclear
 from veilgrid.scenario.series.time_columns import split_words
 from veilgrid.scenario.series.times import DAY, moment_of, wall_times
 from veilgrid.tables.encoding import fold_name
+
+_PLANT_FILE: Final = re.compile(r"\b(pv|solar|[fp]h?otovolta)")
+
+
+@dataclass(eq=False)
+class _Export:
+    """A file of one meter. ``role`` is what its first header says, or else its name."""
+
+    file: str
+    channels: list[Channel]
+    profile: Column
+    name: str
+    point: str
+    role: str
+    is_listed: bool
+
+    @property
+    def first(self) -> Channel:
+        return self.channels[0]
+
+    def overlaps(self, other: "_Export") -> bool:
+        """Return whether two files share more time than consecutive downloads do."""
+        a, b = self.first, other.first
+        shared = min(a.ends[-1], b.ends[-1]) - max(a.begins[0], b.begins[0])
+        return bool(2 * shared > min(own.ends[-1] - own.begins[0] for own in (a, b)))
+
+    def gives_way_to(self, fed_in: "_Export") -> bool:
+        is_aligned = np.array_equal(self.first.begins, fed_in.first.begins)
+        return is_aligned and self.profile.gives_way_to(fed_in.profile)
 
 
 def twins_of(file: str) -> set[str]:
@@ -30,236 +59,171 @@ def twins_of(file: str) -> set[str]:
     return {folder + twin, folder.replace("export", "import") + twin}
 
 
-def role_of_file(file: str, files: Sequence[str]) -> str:
+def _role_of_file(file: str, files: set[str]) -> str:
     """Return the role in a file's name. ``export`` also means a download, unless it has a twin."""
-    if not twins_of(file).isdisjoint(map(str.casefold, files)):
-        return "export"
-    return role_of(re.sub(r"(?i)export(ed)?", "", EXTENSIONS.sub("", file.rpartition("/")[2])))
+    name = re.sub(r"(?i)export(ed)?", "", EXTENSIONS.sub("", file.rpartition("/")[2]))
+    return "export" if twins_of(file) & files else role_of(name)
 
 
 def group_by_meter(channels: Sequence[Channel], context: Context) -> dict[str, list[Channel]]:
     """Return the channels of each meter, by its name."""
-    by_file: dict[str, list[Channel]] = {}
-    for channel in channels:
-        by_file.setdefault(channel.file, []).append(channel)
-    stems: dict[str, str] = {}
-    points: dict[str, str] = {}
-    for file, own in by_file.items():
-        names = {(channel.label.name, channel.label.identifier) for channel in own}
-        name, point = min(names)
-        if own[0].settings.name or (len(names) == 1 and name in ("", point)):
-            in_name = METERING_POINT.search(file)
-            points[file] = point or (in_name[0] if in_name else "")
-            stems[file] = _stem(file, own[0], context.known_names)
-    roles = _roles_of_files(stems, by_file, context)
-    stems |= _names_in_headers(stems, points, by_file)
-    stems |= _names_of_pairs(stems, roles, by_file, context)
-    stems |= _names_of_subfolders(stems, by_file, context)
-    shared = _shared_stems(stems, points, by_file)
-    meters: dict[str, list[Channel]] = {}
-    spellings: dict[str, str] = {}
-    for file, own in by_file.items():
-        for channel in own:
-            label = channel.label
-            name = label.name or label.identifier
-            if file in stems:
-                name = channel.settings.name or _name_of_export(file, stems, points, shared)
-                name = spellings.setdefault(fold_name(name), name)
-                label = replace(label, identifier=points[file], role=roles.get(file, label.role))
-            meters.setdefault(name or name_of_file(file), []).append(replace(channel, label=label))
-    return meters
-
-
-def _listed_name(file: str, known: Mapping[str, str]) -> str:
-    """Return the listed name that a file's name is, apart from dates and a unit."""
-    text = labels.without_dates(EXTENSIONS.sub("", file.rpartition("/")[2]))
-    return known.get(fold_name(text)) or known.get(fold_name(labels.split_unit(text).text), "")
-
-
-def _stem(file: str, channel: Channel, known: Mapping[str, str]) -> str:
-    edges = channel.begins[0] + DAY / 2, channel.ends[-1] - DAY / 2
-    years = [moment_of(edge, UTC).year for edge in edges]
-    return _listed_name(file, known) or name_of_file(file, years)
-
-
-def _profile(channel: Channel, context: Context) -> Profile:
-    walls = wall_times(channel.begins, context.zone or context.file_zones[channel.file] or UTC)
-    label = replace(channel.label, is_register=False)
-    return Profile(channel.column, label, (walls % DAY // 60).astype(np.int64), channel.kwh.copy)
-
-
-def _overlap(first: Channel, second: Channel) -> bool:
-    """Return whether two channels share more time than consecutive downloads do."""
-    shared = min(first.ends[-1], second.ends[-1]) - max(first.begins[0], second.begins[0])
-    return bool(2 * shared > min(own.ends[-1] - own.begins[0] for own in (first, second)))
-
-
-def _roles_of_files(
-    stems: Mapping[str, str], by_file: Mapping[str, list[Channel]], context: Context
-) -> dict[str, str]:
-    """Return the roles that the names of files give to their only series."""
-    files = [*by_file, *context.options.other_files]
-    roles = {
-        file: role_of_file(file, files)
-        for file in stems
-        if len(by_file[file]) == 1 and not _listed_name(file, context.known_names)
-    }
-    drawn = {stems[file] for file in stems if roles.get(file) not in ("export", "generation")}
-    chosen = {}
-    for file, role in roles.items():
-        (channel,) = by_file[file]
-        is_paired = stems[file] in drawn or not twins_of(file).isdisjoint(map(str.casefold, files))
-        if role == "export" and is_paired and channel.label.role == "consumption":
-            if not channel.label.is_declared:  # A portal may use one header for both downloads.
-                chosen[file] = role
-        elif role and not channel.label.role:
-            chosen[file] = role
-            capitalised = " ".join(re.findall(r"(?<= )[A-Z][a-z]+", file))
-            is_name = labels.has_role_inside(stems[file]) or role_of(capitalised) == role
-            if (
-                role == "export"
-                and is_name
-                and not is_paired
-                and not _profile(channel, context).may_feed_in
-            ):
-                problem = "has a word for feed-in in its name, but values like a consumer's"
-                advice = advise(file, 'direction = "import" or "export"')
-                context.diagnostics.errors.append(
-                    Unclear(file, problem, advice, file, {"columns": {channel.key: "import"}})
-                )
-    return chosen
-
-
-def _names_in_headers(
-    stems: Mapping[str, str], points: Mapping[str, str], by_file: Mapping[str, list[Channel]]
-) -> dict[str, str]:
-    """Prefer the name in the headers of files that have none, or are named after their periods."""
-    by_name: dict[str, list[str]] = {}
-    for file in stems:
-        if by_file[file][0].header_name and not points[file]:
-            by_name.setdefault(by_file[file][0].header_name, []).append(file)
-    names: dict[str, str] = {}
-    for name, files in by_name.items():
-        is_series = len({stems[file] for file in files}) == len(files) > 1 and not any(
-            _overlap(by_file[first][0], by_file[second][0])
-            for first, second in combinations(files, 2)
-        )
-        names |= {file: name for file in files if is_series or not stems[file]}
-    return names
-
-
-def _names_of_pairs(
-    stems: Mapping[str, str],
-    roles: Mapping[str, str],
-    by_file: Mapping[str, list[Channel]],
-    context: Context,
-) -> dict[str, str]:
-    """Join ``anna_osto`` and ``anna_myynti`` if their values are the two sides of one meter."""
-    by_word: dict[tuple[str, str], list[str]] = {}
-    for file, stem in stems.items():
-        own = by_file[file]
-        if (
-            len(own) == 1
-            and not own[0].settings.name
-            and fold_name(stem) not in context.known_names
-        ):
-            word = re.split(r"[\W_]", stem)[0]
-            by_word.setdefault((file.rpartition("/")[0], word), []).append(file)
-    names: dict[str, str] = {}
-    for (_, word), files in by_word.items():
-        feeding = [f for f in files if roles.get(f, by_file[f][0].label.role) == "export"]
-        for fed_in in feeding if word else ():
-            partners = [
-                file
-                for file in files
-                if file not in feeding and _overlap(by_file[file][0], by_file[fed_in][0])
-            ]
-            if any(stems[file] == stems[fed_in] for file in partners):
-                continue
-            name = labels.parse_label(stems[fed_in], GENERIC).name
-            partners = [
-                file
-                for file in partners
-                if labels.parse_label(stems[file], GENERIC).name == name
-                or _alternate(by_file[file][0], by_file[fed_in][0], context)
-            ]
-            if len(partners) == 1:
-                pieces = (re.split(r"([\W_]+)", stems[file]) for file in (fed_in, *partners))
-                shared = takewhile(lambda pair: pair[0] == pair[1], zip(*pieces, strict=False))
-                name = "".join(piece for piece, _ in shared).strip(" _-.")
-                names |= dict.fromkeys((fed_in, *partners), name)
-    return names
-
-
-def _alternate(drawn: Channel, fed_in: Channel, context: Context) -> bool:
-    is_aligned = np.array_equal(drawn.begins, fed_in.begins)
-    return is_aligned and _profile(drawn, context).gives_way_to(_profile(fed_in, context))
-
-
-def _names_of_subfolders(
-    stems: Mapping[str, str], by_file: Mapping[str, list[Channel]], context: Context
-) -> dict[str, str]:
-    """Name the files of each subfolder after it, unless the subfolders group several members."""
-    by_folder: dict[str, list[str]] = {}
-    for file, stem in stems.items():
-        folder = name_of_file(file.rpartition("/")[0])
-        is_named = by_file[file][0].settings.name or fold_name(stem) in context.known_names
-        if folder and not is_named and not METERING_POINT.search(stem):
-            by_folder.setdefault(folder, []).append(file)
-    first = {file: by_file[file][0] for files in by_folder.values() for file in files}
-    pairs = [
-        (a, b)
-        for files in by_folder.values()
-        for a, b in combinations(files, 2)
-        if stems[a] != stems[b] and _overlap(first[a], first[b])
-    ]
-    by_stem: dict[str, list[str]] = {}
-    for file in first:
-        by_stem.setdefault(stems[file], []).append(file)
-    is_by_period = any(
-        a.partition("/")[0] != b.partition("/")[0] and not _overlap(first[a], first[b])
-        for a, *others in by_stem.values()
-        for b in others
+    by_file = group_by(channels, lambda channel: channel.file)
+    files = {file.casefold() for file in (*by_file, *context.options.other_files)}
+    exports = [export for own in by_file.values() if (export := _as_export(own, context))]
+    _take_roles_from_names(exports, files, context)
+    _prefer_names_in_headers(exports)
+    _join_pairs(exports, context)
+    _name_after_subfolders(exports, context)
+    names = _final_names(exports)
+    for export in exports:
+        for channel in export.channels:
+            role = export.role if len(export.channels) == 1 else channel.label.role
+            channel.label = replace(channel.label, identifier=export.point, role=role)
+    by_meter = group_by(
+        channels,
+        lambda c: names.get(c.file) or c.label.name or c.label.identifier or name_of_file(c.file),
     )
-    is_listed = any(fold_name(folder) in context.known_names for folder in by_folder)
-    if not is_listed and is_by_period:
-        return {}
-    for a, b in [] if is_listed else pairs:
-        roles = [{channel.label.role for channel in by_file[file]} for file in (a, b)]
-        if roles[0] & roles[1] - {""} or roles[0] == roles[1] == {""}:
-            return {}
-    for a, b in [] if is_listed else pairs:
-        if not (_alternate(first[a], first[b], context) or _alternate(first[b], first[a], context)):
-            folder = a.partition("/")[0]
-            problem = f"may belong to one member with {b}, or be a member of its own"
-            advice = "give each its member: " + advise(a, 'name = "..."')
-            proposal = {"file": f"{folder}/*", "name": name_of_file(folder)}
-            context.diagnostics.errors.append(Unclear(a, problem, advice, a, proposal))
-    return {file: folder for folder, files in by_folder.items() for file in files}
+    for own in by_meter.values() if context.options.other_files else ():
+        _require_direction(own, files, context)
+    return by_meter
 
 
-def _shared_stems(
-    stems: Mapping[str, str], points: Mapping[str, str], by_file: Mapping[str, list[Channel]]
-) -> set[str]:
-    """Return the files whose name does not go with exactly one metering point in its role."""
-    stems_of_point: dict[str, set[str]] = {}
-    points_of_stem: dict[tuple[str, str], set[str]] = {}
-    keys = {file: (stems[file], by_file[file][0].label.role) for file in stems if points[file]}
-    for file, key in keys.items():
-        stems_of_point.setdefault(points[file], set()).add(stems[file])
-        points_of_stem.setdefault(key, set()).add(points[file])
-    return {
-        file
-        for file, key in keys.items()
-        if len(stems_of_point[points[file]]) > 1 or len(points_of_stem[key]) > 1
+def _as_export(channels: list[Channel], context: Context) -> _Export | None:
+    """Describe a file, unless its headers or cells name its meters."""
+    first, file = channels[0], channels[0].file
+    names = {(channel.label.name, channel.label.identifier) for channel in channels}
+    if not first.settings.name and (len(names) > 1 or first.is_named):
+        return None
+    text = labels.without_dates(EXTENSIONS.sub("", file.rpartition("/")[2]))
+    listed = context.listed(text) or context.listed(labels.split_unit(text).text)
+    edges = first.begins[0] + DAY / 2, first.ends[-1] - DAY / 2
+    name = listed or name_of_file(file, [moment_of(edge, UTC).year for edge in edges])
+    point = min(names)[1] or next(iter(METERING_POINT.findall(file)), "")
+    walls = wall_times(first.begins, context.zone or context.file_zones[file] or UTC)
+    profile = Column(first.kwh.copy, (walls % DAY // 60).astype(np.int64))
+    return _Export(file, channels, profile, name, point, first.label.role, bool(listed))
+
+
+def _take_roles_from_names(exports: Sequence[_Export], files: set[str], context: Context) -> None:
+    """Give the only series of a file the role in the file's name."""
+    single = [export for export in exports if len(export.channels) == 1 and not export.is_listed]
+    roles = {export: _role_of_file(export.file, files) for export in single}
+    drawing = {own.name for own in exports if roles.get(own) not in ("export", "generation")}
+    for export, role in roles.items():
+        file, label = export.file, export.first.label
+        is_paired = role == "export" and (export.name in drawing or bool(twins_of(file) & files))
+        # A portal may use one header for both downloads.
+        if label.role and not (is_paired and label.role == "consumption" and not label.is_declared):
+            continue
+        export.role = role
+        capitalised = " ".join(re.findall(r"(?<= )[A-Z][a-z]+", file))
+        is_name = labels.has_role_inside(export.name) or role_of(capitalised) == role
+        if role == "export" and is_name and not (is_paired or export.profile.may_feed_in):
+            problem = "is in a file with a word for feed-in, but has values like a consumer's"
+            context.diagnostics.errors.append(export.first.unclear(problem, "import"))
+
+
+def _prefer_names_in_headers(exports: Sequence[_Export]) -> None:
+    """Use the name in the headers of files that have none, or are named after their periods."""
+    named = [export for export in exports if export.first.header_name and not export.point]
+    for name, group in group_by(named, lambda export: export.first.header_name).items():
+        is_series = len({export.name for export in group}) == len(group) > 1
+        is_series = is_series and not any(a.overlaps(b) for a, b in combinations(group, 2))
+        for export in group:
+            export.name = name if is_series else export.name or name
+
+
+def _join_pairs(exports: Sequence[_Export], context: Context) -> None:
+    """Join ``anna_osto`` and ``anna_myynti`` if their values are the two sides of one meter."""
+    single = [own for own in exports if len(own.channels) == 1 and not own.first.settings.name]
+    single = [own for own in single if own.name[:1].isalnum() and not context.listed(own.name)]
+    pieces = {export: re.split(r"([\W_]+)", export.name) for export in single}
+    names: dict[_Export, str] = {}
+    for group in group_by(single, lambda e: (e.file.rpartition("/")[0], pieces[e][0])).values():
+        for fed_in in (export for export in group if export.role == "export"):
+            others = [own for own in group if own.role != "export" and own.overlaps(fed_in)]
+            stem = labels.parse_label(fed_in.name, GENERIC).name
+            partners = [
+                own
+                for own in others
+                if labels.parse_label(own.name, GENERIC).name == stem or own.gives_way_to(fed_in)
+            ]
+            if len(partners) == 1 and all(own.name != fed_in.name for own in others):
+                pairs = zip(pieces[fed_in], pieces[partners[0]], strict=False)
+                name = "".join(a for a, _ in takewhile(lambda pair: pair[0] == pair[1], pairs))
+                names |= dict.fromkeys((fed_in, *partners), name.strip(" _-."))
+    for export, name in names.items():
+        export.name = name
+
+
+def _name_after_subfolders(exports: Sequence[_Export], context: Context) -> None:
+    """Name the files of each subfolder after it, unless the subfolders group several members."""
+    folders = {
+        export: folder
+        for export in exports
+        if (folder := name_of_file(export.file.rpartition("/")[0]))
+        if not (export.first.settings.name or context.listed(export.name))
+        if not METERING_POINT.search(export.name)
     }
+    if not any(map(context.listed, folders.values())):
+        by_name = group_by(folders, lambda export: export.name).values()
+        recurring = ((a, b) for a, *others in by_name for b in others if not a.overlaps(b))
+        if any(a.file.partition("/")[0] != b.file.partition("/")[0] for a, b in recurring):
+            return  # The subfolders are periods.
+        by_folder = group_by(folders, folders.__getitem__).values()
+        pairs = [pair for group in by_folder for pair in combinations(group, 2)]
+        pairs = [(a, b) for a, b in pairs if a.name != b.name and a.overlaps(b)]
+        for pair in pairs:
+            first, second = ({channel.label.role for channel in own.channels} for own in pair)
+            if first & second - {""} or first == second == {""}:
+                return
+        for a, b in pairs:
+            if not (a.gives_way_to(b) or b.gives_way_to(a)):
+                problem = f"may belong to one member with {b.file}, or be a member of its own"
+                error = a.first.settings.unclear(a.file, a.file, problem, name=folders[a])
+                proposal = {"file": a.file.partition("/")[0] + "/*", "name": folders[a]}
+                context.diagnostics.errors.append(replace(error, proposal=proposal))
+    for export, folder in folders.items():
+        export.name = folder
 
 
-def _name_of_export(
-    file: str, stems: Mapping[str, str], points: Mapping[str, str], shared: set[str]
-) -> str:
-    """Prefer the file's name, unless it does not go with exactly one metering point."""
-    stem, point = stems[file], points[file]
-    if not point:
-        return stem or labels.without_dates(EXTENSIONS.sub("", file)) or "meter"
-    return stem if stem and file not in shared and not METERING_POINT.search(stem) else point
+def _final_names(exports: Sequence[_Export]) -> Mapping[str, str]:
+    """Return each file's name, unless that does not go with exactly one metering point."""
+    by_point = group_by(exports, lambda export: export.point)
+    by_name = group_by(exports, lambda export: (export.name, export.first.label.role))
+    names: dict[str, str] = {}
+    spellings: dict[str, str] = {}
+    for export in exports:
+        name, point = export.name, export.point
+        if point and (
+            any(other.name != name for other in by_point[point])
+            or any(
+                other.point not in ("", point) for other in by_name[name, export.first.label.role]
+            )
+            or METERING_POINT.search(name)
+        ):
+            name = point
+        name = export.first.settings.name or name or point
+        name = name or labels.without_dates(EXTENSIONS.sub("", export.file)) or "meter"
+        names[export.file] = spellings.setdefault(fold_name(name), name)
+    return names
+
+
+def _require_direction(channels: Sequence[Channel], files: set[str], context: Context) -> None:
+    """Take a meter's direction from its file's name if no column states it, or reject the file.
+
+    This is for files that are read one at a time. Read as net demand, a file of one direction
+    would replace the readings of the other without a conflict.
+    """
+    if any(channel.label.role for channel in channels):
+        return
+    file, settings = channels[0].file, channels[0].settings
+    role, twins = _role_of_file(file, files), twins_of(file)
+    if twins & files or role in ("import", "consumption"):
+        for channel in channels:
+            channel.label = replace(channel.label, role=role)
+    elif twins or role or _PLANT_FILE.search(split_words(file.rpartition("/")[2])):
+        problem = "may be feed-in by its name, but has a column that states no direction"
+        error = settings.unclear(file, file, problem, direction="export")
+        advice = f'if it is, {error.advice}; otherwise "net"'
+        context.diagnostics.errors.append(replace(error, advice=advice))

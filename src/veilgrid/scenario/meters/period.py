@@ -34,7 +34,7 @@ _LOG_STEP: Final = 15
 _ZONE_EXAMPLE: Final = "name the local time zone with --zone, for example Europe/Vienna"
 
 
-def local_zone(context: Context, source: str) -> tzinfo:
+def _local_zone(context: Context, source: str) -> tzinfo:
     """Return the local time zone: that of the options, or else the one that the files state.
 
     Raises
@@ -69,21 +69,9 @@ def contradicts_zone(context: Context, channels: Sequence[Channel]) -> bool:
     return any(offset(first, own) != offset(first, zone) for own in context.stated_zones)
 
 
-def check_steps(channels: Sequence[Channel], context: Context) -> None:
-    """Reject files whose readings are too long, such as daily sums among empty hourly cells."""
-    findings = []
-    for channel in channels:
-        lengths = (channel.ends - channel.begins)[~np.isnan(channel.kwh)]
-        step = float(np.median(lengths)) if len(lengths) else channel.step
-        findings += context.check_step(f"{channel.file} column {channel.column}", "reading", step)
-    if findings:
-        raise InputError(findings)
-
-
 def infer_horizon(
     meters: Mapping[str, Sequence[Channel]],
     days: tuple[date | None, date | None],
-    zone: tzinfo,
     source: str,
     context: Context,
 ) -> Horizon:
@@ -91,6 +79,7 @@ def infer_horizon(
 
     The interval length is the one that most meters have.
     """
+    zone = _local_zone(context, source)
     steps = Counter(_step(own[0]) for own in meters.values())
     step = min(steps, key=lambda step: (-steps[step], step))
     spans = {name: _span(own) for name, own in meters.items()}
@@ -112,15 +101,15 @@ def infer_horizon(
         if 0 < abs(shift := span[0] - usual[0]) <= 180 and shift == span[1] - usual[1]:
             file = meters[name][0].file
             problem = f"covers the period of the others, but shifted by {shift:+g} minutes"
-            advice = "if its times are in another zone, " + advise(file, 'time_zone = "UTC"')
-            context.diagnostics.add_warning(
-                file, problem, advice + '; if they are ends, times = "end"'
-            )
+            advice = "if that is wrong, " + advise(file, 'its time_zone, or times = "end",')
+            context.diagnostics.add_warning(file, problem, advice)
     is_utc = zone == UTC and not context.zone and any(context.file_zones.values())
     if is_utc and start % DAY and (end - start >= 7 * DAY or (end - start) % DAY == 0):
         problem = f"has times in UTC and begins at {format_instant(start, UTC)}, not at midnight"
         raise InputError([Finding(source, problem, _ZONE_EXAMPLE)])
-    begin = _midnight(days[0], zone) if days[0] else _round(start, step, zone, meters)
+    begin = _midnight(days[0], zone) if days[0] else start
+    if not (days[0] or all(_step(own[0]) == own[0].step == step for own in meters.values())):
+        begin -= wall_time(moment_of(start, zone)) % step  # Uneven rows go by the clock.
     stop = _midnight(days[1] + timedelta(days=1), zone) if days[1] else end
     count = int(-((begin - stop) // step))
     if not 0 < count <= _INTERVALS_MAX or begin >= end or stop <= start:
@@ -136,26 +125,17 @@ def infer_horizon(
 
 def _step(channel: Channel) -> int:
     """Return the interval length that suits a channel."""
-    is_regular = (
-        np.mean(np.diff(channel.begins) == usual_step(channel.begins)) > 0.5
-        if len(channel.begins) > 1
-        else True
-    )
+    steps = np.diff(channel.begins)
+    is_regular = not len(steps) or np.mean(steps == usual_step(channel.begins)) > 0.5
     return int(channel.step) if channel.step % 1 == 0 and is_regular else _LOG_STEP
-
-
-def _round(start: float, step: int, zone: tzinfo, meters: Mapping[str, Sequence[Channel]]) -> float:
-    """Begin where the rows do, or at a whole interval of the clock if they are of other lengths."""
-    is_even = all(_step(own[0]) == own[0].step == step for own in meters.values())
-    offset = moment_of(start, zone).utcoffset() or timedelta()
-    return start if is_even else start - (start + offset / timedelta(minutes=1)) % step
 
 
 def _span(channels: Sequence[Channel]) -> tuple[float, float]:
     """Return the time that channels cover. An export's empty first and last rows do not count."""
     spans = []
     for channel in channels:
-        rows = np.flatnonzero(~np.isnan(channel.kwh) | channel.is_table | channel.is_empty_zero)
+        is_whole = channel.is_table or channel.settings.missing == "zero"
+        rows = np.flatnonzero(~np.isnan(channel.kwh) | is_whole)
         spans += [(channel.begins[rows[0]], channel.ends[rows[-1]])] if len(rows) else []
     begins, ends = zip(*spans or [(c.begins[0], c.ends[-1]) for c in channels], strict=True)
     return float(min(begins)), float(max(ends))
@@ -167,14 +147,14 @@ def _midnight(day: date, zone: tzinfo) -> float:
 
 def check_coverage(
     channels: Sequence[Channel], horizon: Horizon, source: str, *, estimates_gaps: bool
-) -> list[Finding]:
-    """Report the beginning or the end of the period if no file reaches it."""
+) -> None:
+    """Reject the beginning or the end of the period if no file reaches it."""
     start, step = first_instant(horizon), horizon.interval_minutes
     first, last = _span(channels)
     begins = start + step * np.arange(horizon.interval_count)
     absent = begins[(begins + step <= first) | (begins >= last)]
     if not len(absent):
-        return []
+        return
     names = format_names(format_instant(instant, horizon.zone) for instant in absent[:10_000])
     present = horizon.interval_count - len(absent)
     problem = f"{present} of {horizon.interval_count} intervals are present, missing: {names}"
@@ -183,14 +163,12 @@ def check_coverage(
         advice = "cumulative meter readings need one at the start and one at the end of the period"
     if not horizon.time_zone and not is_midnight(first, horizon.zone):
         advice += f"; {ZONE_ADVICE}"
-    return [Finding(source, problem, advice)]
+    raise InputError([Finding(source, problem, advice)])
 
 
 def check_gaps(meters: Sequence[Meter], horizon: Horizon, source: str) -> list[Finding]:
     """Report it if no meter has a reading for so long that estimates would shape the result."""
-    is_absent = np.ones(horizon.interval_count, bool)
-    for meter in meters:
-        is_absent &= meter.quality == Quality.MISSING
+    is_absent = np.all([meter.quality == Quality.MISSING for meter in meters], axis=0)
     days = is_absent.sum() * horizon.hours / 24
     if days <= _ABSENT_DAYS_MAX or not _ABSENT_SHARE_MAX < is_absent.mean() < 1:
         return []

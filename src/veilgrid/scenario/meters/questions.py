@@ -1,26 +1,25 @@
 """Turn what meter files leave unclear into questions, and their answers into settings."""
 
 import glob
-import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.meters.context import Survey
-from veilgrid.scenario.meters.model import MeterData
+from veilgrid.scenario.meters.model import MeterData, group_by
 from veilgrid.scenario.meters.settings import SETTINGS_FILE
 from veilgrid.scenario.series.labels import name_of_file, with_any_date
 from veilgrid.scenario.series.settings import Unclear, toml_value
 
-_ROUNDS_MAX: Final = 4
+_ROUNDS_MAX: Final = 5
 """An answer may bring up the next question, such as that of the unit after that of the dates."""
 _METERS_SHOWN_MAX: Final = 12
 
 Section = dict[str, Any]
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(frozen=True)
 class Question:
     """What is unclear about the files of one layout.
 
@@ -39,11 +38,6 @@ class Question:
     scope: Mapping[str, Any]
     proposal: Mapping[str, Any]
     samples: Mapping[str, Sequence[str]]
-
-    def hint(self, header: str, role: str) -> str:
-        """Describe a column for a person, by a few cells and its proposed role."""
-        cells = ", ".join(cell or "empty" for cell in self.samples[header])
-        return f"at 3, 12 and 19 o'clock: {cells}; " * bool(cells) + f"probably {role}"
 
     def section(self, answers: Mapping[str, Any] | None = None) -> Section:
         """Return the section of ``meters.toml`` for some answers, by default the proposed ones."""
@@ -69,16 +63,11 @@ class UnclearInput(InputError):
 
 def questions_of(findings: Iterable[Finding], surveys: Mapping[str, Survey]) -> list[Question]:
     """Return one question for each layout among the files that have unclear parts."""
-    by_file: dict[str, list[Unclear]] = {}
-    for finding in findings:
-        if isinstance(finding, Unclear) and finding.proposal:
-            by_file.setdefault(finding.file, []).append(finding)
-    by_scope: dict[str, list[Question]] = {}
-    for file, own in by_file.items():
-        question = _question(file, own, surveys.get(file, Survey(())))
-        by_scope.setdefault(json.dumps(question.scope), []).append(question)
+    unclear = [finding for finding in findings if isinstance(finding, Unclear) and finding.proposal]
+    by_file = group_by(unclear, lambda finding: finding.file)
+    single = [_question(file, own, surveys.get(file, Survey())) for file, own in by_file.items()]
     questions = []
-    for group in by_scope.values():
+    for group in group_by(single, lambda question: str(question.scope)).values():
         question = replace(group[0], files=tuple(question.files[0] for question in group))
         if question.proposal == {"table": True} and len({*map(name_of_file, question.files)}) > 1:
             # The files of several members share the headers of one portal.
@@ -99,9 +88,7 @@ def _question(file: str, findings: Sequence[Unclear], survey: Survey) -> Questio
         # The members of a table change, so only those in question identify it.
         header = [title for title in header if title in columns] or header
         proposal = {"table": True} | proposal
-        columns = {
-            title: columns[title] for title in (*survey.samples, *columns) if title in columns
-        }
+        columns = {title: columns[title] for title in survey.roles if title in columns} | columns
     elif columns:
         columns = {title: role or "import" for title, role in survey.roles.items()} | columns
         proposal = {"table": False} | proposal
@@ -115,22 +102,24 @@ def _question(file: str, findings: Sequence[Unclear], survey: Survey) -> Questio
     if header and (columns or not is_by_file):
         scope["header"] = header
     samples = {title: survey.samples.get(title, []) for title in columns}
-    return Question(
-        finding=findings[0], files=(file,), scope=scope, proposal=proposal, samples=samples
-    )
+    return Question(findings[0], (file,), scope, proposal, samples)
 
 
 def try_proposals(
     questions: Sequence[Question], read: Callable[[list[Section]], MeterData]
 ) -> Finding | None:
     """Return the settings with which the files can be read, and the totals that they give."""
-    sections: list[Section] = []
+    by_scope: dict[str, Section] = {}
     for _ in range(_ROUNDS_MAX):
-        before = format_sections(sections)
+        before = dict(by_scope)
         for question in questions:
-            _merge(sections, question)
-        if format_sections(sections) == before:
+            earlier = by_scope.get(str(question.scope), {})
+            columns = earlier.get("columns", {}) | question.proposal.get("columns", {})
+            section = question.section({"columns": columns} if columns else {})
+            by_scope[str(question.scope)] = earlier | section
+        if by_scope == before:
             break
+        sections = list(by_scope.values())
         try:
             data = read(sections)
         except UnclearInput as error:
@@ -148,16 +137,6 @@ def try_proposals(
             )
             return Finding(SETTINGS_FILE, problem)
     return None
-
-
-def _merge(sections: list[Section], question: Question) -> None:
-    """Add a proposal to the section for the same files, or else as a new one."""
-    for section in sections:
-        if all(section.get(key) == question.scope.get(key) for key in ("file", "header")):
-            columns = section.get("columns", {}) | question.proposal.get("columns", {})
-            section.update(question.proposal, **({"columns": columns} if columns else {}))
-            return
-    sections.append(question.section())
 
 
 def format_sections(sections: Iterable[Mapping[str, Any]]) -> str:

@@ -1,8 +1,7 @@
 """Read meter files into meters on one time axis. docs/meter-files.md describes the files."""
 
 import gc
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Sequence
 from dataclasses import replace
 from datetime import date, tzinfo
 from functools import partial
@@ -11,24 +10,19 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from veilgrid.errors import InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.discovery import InputFile
-from veilgrid.scenario.meters import period
-from veilgrid.scenario.meters.assembly import Assembler, find_main_meters, warn_of_unusual_size
-from veilgrid.scenario.meters.channels import Channel, TableReader, unit_of_file
-from veilgrid.scenario.meters.columns import Columns
+from veilgrid.scenario.meters import doubts, period
+from veilgrid.scenario.meters.assembly import Assembler, warn_of_unusual_size
+from veilgrid.scenario.meters.channels import Channel, TableReader
+from veilgrid.scenario.meters.columns import Table
 from veilgrid.scenario.meters.context import Context, Survey
-from veilgrid.scenario.meters.doubts import (
-    check_balances,
-    check_directions,
-    check_names,
-    check_repeats,
-    warn_of_copies,
-)
 from veilgrid.scenario.meters.files import MeterFiles, MeterSource
-from veilgrid.scenario.meters.model import DIRECTIONS, MeterData, MeterOptions
+from veilgrid.scenario.meters.model import DIRECTIONS, MeterData, MeterOptions, group_by
 from veilgrid.scenario.meters.naming import group_by_meter
 from veilgrid.scenario.meters.questions import Section, UnclearInput, questions_of, try_proposals
+from veilgrid.scenario.meters.roles import is_table_of_members
 from veilgrid.scenario.meters.settings import FileSettings, advise, read_sections
 from veilgrid.scenario.meters.tables import join_sheets, with_settings
+from veilgrid.scenario.meters.units import unit_of_file
 from veilgrid.scenario.series.labels import meter_unit
 from veilgrid.scenario.series.shapes import Grid, read_grids
 from veilgrid.scenario.series.time_columns import parse_zone
@@ -56,15 +50,13 @@ def read_meters(
         If a file cannot be read or is ambiguous. The errors of all files are listed. If settings
         would decide, it is an ``UnclearInput``, which has the questions.
     """
-    days = first_day, last_day
+    read = partial(_read_with, sources, (first_day, last_day), horizon)
     try:
-        return _read_with(sources, options, days, horizon, diagnostics, [])
+        return read(options, diagnostics, [])
     except UnclearInput as error:
         # The totals do not depend on the zone, which the files may lack as well.
         for zone in dict.fromkeys([options.zone, options.zone or "UTC"]):
-            trial = partial(
-                _read_with, sources, replace(options, zone=zone), days, horizon, Diagnostics()
-            )
+            trial = partial(read, replace(options, zone=zone), Diagnostics())
             if tried := options.tries_settings and try_proposals(error.questions, trial):
                 findings = [*error.findings, tried]
                 raise UnclearInput(findings, error.questions, error.settings_path) from None
@@ -73,14 +65,15 @@ def read_meters(
 
 def is_export(grid: Grid, settings: FileSettings, options: MeterOptions, horizon: Horizon) -> bool:
     """Return whether the headers of a table name quantities, as in an export, and not members."""
+    if grid.labels or not (grid.has_header or settings.columns):
+        return False
     context = Context(
         options=options, diagnostics=Diagnostics(), zone=horizon.zone, horizon=horizon
     )
-    if not (grid.has_header or settings.columns):
+    try:
+        return is_table_of_members(Table(grid, settings, context)) is False
+    except InputError:
         return False
-    with suppress(InputError):  # The survey is made before any question is asked.
-        Columns(grid, settings, context)
-    return grid.file in context.headers and not context.headers[grid.file].is_table
 
 
 def read_tables(
@@ -96,15 +89,15 @@ def read_tables(
     InputError
         If the tables cannot be read or are ambiguous.
     """
-    channels = [c for grid in grids for c in TableReader(grid, unit, settings, context).channels()]
+    channels = [channel for grid in grids for channel in _read_table(grid, unit, settings, context)]
     return _assemble(channels, (None, None), None, context)
 
 
 def _read_with(
     sources: "MeterSource | Sequence[MeterSource]",
-    options: MeterOptions,
     days: tuple[date | None, date | None],
     horizon: Horizon | None,
+    options: MeterOptions,
     diagnostics: Diagnostics,
     answers: Sequence[Section],
 ) -> MeterData:
@@ -112,42 +105,58 @@ def _read_with(
     own = Diagnostics()
     zone = _check_options(options, own) or (horizon.zone if horizon else None)
     files = MeterFiles(sources, own)
-    context = Context(
-        options=options,
-        diagnostics=own,
-        zone=zone,
-        horizon=horizon,
-        first_day=days[0],
-        is_folder=files.is_folder,
-    )
+    context = Context(options=options, diagnostics=own, zone=zone, horizon=horizon)
+    context.first_day, context.is_folder = days[0], files.is_folder
     sections = [section for file in files.settings for section in read_sections(file, own)]
     _raise_errors(own)
+    channels = [c for file in files for c in _read_file(file, [*sections, *answers], context)]
+    if options.is_zone_assumed and not own.errors and period.contradicts_zone(context, channels):
+        options = replace(options, zone="", is_zone_assumed=False)
+        return _read_with(sources, days, horizon, options, diagnostics, answers)
     try:
-        sections = [*sections, *answers]
-        channels = _read_files(files, sections, context)
-        if options.is_zone_assumed and period.contradicts_zone(context, channels):
-            options = replace(options, zone="", is_zone_assumed=False)
-            return _read_with(sources, options, days, horizon, diagnostics, answers)
+        _raise_errors(own)
         data = _assemble(channels, days, horizon, context)
-    except UnclearInput:
-        raise
     except InputError as error:
-        if questions := questions_of([*own.errors, *error.findings], context.headers):
+        if questions := questions_of([*own.errors, *error.findings], context.surveys):
             raise UnclearInput(error.findings, questions, files.settings_path) from None
         raise
     diagnostics.warnings += merge_repeated_findings(own.warnings)
     return data
 
 
-def _read_files(files: MeterFiles, sections: Sequence[Section], context: Context) -> list[Channel]:
-    channels: list[Channel] = []
-    for file in files:
-        try:
-            with _paused_garbage_collector():
-                channels += _read_file(file, sections, context)
-        except InputError as error:
-            context.diagnostics.errors += error.findings
-    _raise_errors(context.diagnostics)
+def _read_file(file: InputFile, sections: Sequence[Section], context: Context) -> list[Channel]:
+    """Return the channels of a file, or else note its errors."""
+    channels = []
+    was_collecting = gc.isenabled()
+    gc.disable()  # The rows of a file are many, and are soon freed.
+    try:
+        grids = read_grids(file, context.diagnostics)
+        for table in [join_sheets(grids)] if grids[0].sheet else grids:
+            grid, settings = with_settings(table, sections)
+            context.surveys[file.name] = Survey(grid.header)
+            channels += _read_table(grid, unit_of_file(file), settings, context)
+    except InputError as error:
+        context.diagnostics.errors += error.findings
+    finally:
+        if was_collecting:
+            gc.enable()
+    return channels
+
+
+def _read_table(grid: Grid, unit: str, settings: FileSettings, context: Context) -> list[Channel]:
+    """Return the channels of a table, and apply or propose the setting ``skip_invalid``."""
+    first = len(context.faults)
+    channels = TableReader(Table(grid, settings, context)).channels(unit)
+    faults, context.faults[first:] = context.faults[first:], []
+    for fault in faults:
+        if not fault.is_skippable:
+            context.faults.append(fault)
+        elif settings.skip_invalid:
+            context.diagnostics.add_warning(fault.where, f"is not read: {fault.problem}")
+        else:
+            advice = f"{fault.advice}; or {advise(grid.file, 'skip_invalid = true')}"
+            proposal = {"skip_invalid": True}
+            context.faults.append(replace(fault, advice=advice, file=grid.file, proposal=proposal))
     return channels
 
 
@@ -159,94 +168,41 @@ def _assemble(
 ) -> MeterData:
     """Put the channels of all files on a horizon, or else on their own time axis, as meters."""
     options, own = context.options, context.diagnostics
-    names = list(dict.fromkeys(channel.file for channel in channels))
-    source = names[0] if len(names) == 1 else f"the {len(names)} meter files"
-    period.check_steps(channels, context)
-    channels[:] = check_names(channels, options, own)
+    files = list(dict.fromkeys(channel.file for channel in channels))
+    source = files[0] if len(files) == 1 else f"the {len(files)} meter files"
+    by_meter = doubts.check_names(group_by_meter(channels, context), context)
     _raise_errors(own)
-    by_meter = group_by_meter(channels, context)
-    if options.other_files:
-        by_meter = check_directions(by_meter, options.other_files, own)
-    if options.only_load:
-        by_meter = {name: _load_channels(group) for name, group in by_meter.items()}
-    check_balances(by_meter, options, own)
-    _raise_errors(own)
-    if horizon is None:
-        zone = period.local_zone(context, source)
-        horizon = period.infer_horizon(by_meter, days, zone, source, context)
-    for name in [name for name in options.required if name not in by_meter]:
-        own.add_error(source, f"has no column {name}", "add its net demand")
+    for name, group in by_meter.items() if options.only_load else ():
+        by_role = group_by(group, lambda channel: channel.label.role)
+        by_meter[name] = by_role.get("consumption") or by_role.get("import") or group
+    horizon = horizon or period.infer_horizon(by_meter, days, source, context)
     needed = horizon if context.is_period_open else context.horizon or horizon
     own.errors += errors_within(context.faults, needed)
-    if not options.allows_gaps and not own.errors:
-        own.errors += period.check_coverage(
-            channels, horizon, source, estimates_gaps=options.estimates_gaps
-        )
     _raise_errors(own)
+    if not options.allows_gaps:
+        period.check_coverage(channels, horizon, source, estimates_gaps=options.estimates_gaps)
+    allows_gaps = (
+        options.allows_gaps or context.horizon or any(c.settings.missing for c in channels)
+    )
+    stated = {name for name, group in by_meter.items() if group[0].label.is_declared}
+    stated |= set(filter(context.listed, by_meter))
     channels.clear()  # Each is freed as soon as its meter is built.
-    assembler = Assembler(horizon, options, own)
-    settings = {name: group[0].settings for name, group in by_meter.items()}
-    meters = {name: assembler.build(name, by_meter.pop(name)) for name in settings}
-    for name in find_main_meters(meters, settings, options, own):
-        del meters[name]
-    check_repeats(meters, settings, options, own)
-    is_decided = options.allows_gaps or any(file.missing for file in settings.values())
-    if not (context.horizon or is_decided):
+    assembler, meters = Assembler(horizon, options, own), {}
+    for name in list(by_meter):
+        try:
+            meters[name] = assembler.build(name, by_meter.pop(name))
+        except InputError as error:
+            own.errors += error.findings
+    _raise_errors(own)
+    meters = doubts.without_main_meters(meters, stated, own)
+    doubts.check_repeats(list(meters.values()), stated, own)
+    if not allows_gaps:
         own.errors += period.check_gaps(list(meters.values()), horizon, source)
     _raise_errors(own)
-    warn_of_copies(list(meters.values()), own)
     if context.horizon is None:  # A caller that knows the period also knows the sizes to expect.
         warn_of_unusual_size(list(meters.values()), source, horizon.hours, own)
     is_zone_known = all(context.file_zones.values()) and not context.is_zone_inferred
     return MeterData(horizon=horizon, meters=meters, is_zone_known=is_zone_known, source=source)
-
-
-def _load_channels(channels: list[Channel]) -> list[Channel]:
-    for role in ("consumption", "import"):
-        if chosen := [channel for channel in channels if channel.label.role == role]:
-            return chosen
-    return channels
-
-
-@contextmanager
-def _paused_garbage_collector() -> Iterator[None]:
-    """Spare the collector the rows of a file, which are many, have no cycles and are soon freed."""
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        yield
-    finally:
-        if was_enabled:
-            gc.enable()
-
-
-def _read_file(file: InputFile, sections: Sequence[Section], context: Context) -> list[Channel]:
-    unit = unit_of_file(file)
-    channels = []
-    grids = read_grids(file, context.diagnostics)
-    for table in [join_sheets(grids)] if grids[0].sheet else grids:
-        grid, settings = with_settings(table, sections)
-        context.headers[file.name] = Survey(grid.header)
-        channels += TableReader(grid, unit, settings, context).channels()
-    _report_unused_unit(file.name, channels, context)
-    return channels
-
-
-def _report_unused_unit(file: str, channels: Sequence[Channel], context: Context) -> None:
-    """Warn if a file states another unit than the user has given, and is read in its own."""
-    for channel in channels:
-        setting, stated = meter_unit(channel.settings.unit), channel.label.unit
-        given = setting or meter_unit(context.options.unit)
-        if not given or given == stated:
-            continue
-        if setting:
-            where, advice = "the setting unit", "remove the setting, or the units from the cells"
-        else:
-            override = advise(file, f'unit = "{given}"')
-            where, advice = "--unit", f"if the file is wrong, {override}"
-        problem = f"is {given}, but is not used because {file} states {stated}"
-        context.diagnostics.add_warning(where, problem, advice)
-        return
 
 
 def _check_options(options: MeterOptions, diagnostics: Diagnostics) -> tzinfo | None:

@@ -2,16 +2,22 @@
 
 import glob
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from fnmatch import fnmatchcase
 from typing import Any, Final
 
 from veilgrid.scenario.discovery import InputFile
-from veilgrid.scenario.meters.model import DIRECTIONS
-from veilgrid.scenario.series.settings import TIME_CHOICES, TableSettings, expected_value
+from veilgrid.scenario.meters.model import DIRECTIONS, UnclearFlow
+from veilgrid.scenario.series.labels import Label, meter_unit
+from veilgrid.scenario.series.settings import (
+    TIME_CHOICES,
+    TableSettings,
+    Unclear,
+    expected_value,
+    toml_value,
+)
 from veilgrid.scenario.settings import read_toml
 from veilgrid.tables.diagnostics import Diagnostics, suggest_name
-from veilgrid.tables.units import unit_of
 
 SETTINGS_FILE: Final = "meters.toml"
 COLUMN_ROLES: Final = {
@@ -64,6 +70,36 @@ class FileSettings(TableSettings):
     def advise(self, file: str, setting: str) -> str:
         """Return the remedy that consists in writing a setting for a file."""
         return advise(file, setting)
+
+    def ignores(self, key: str) -> bool:
+        """Return whether a header or a cell is to be left out."""
+        return key in self.ignore or self.columns.get(key) == "ignore"
+
+    def declare(self, key: str, label: Label) -> Label:
+        """Apply the setting ``columns`` to the label of a header or a cell."""
+        if key not in self.columns:
+            return label
+        name = label.text if label.role == "ignore" else label.name
+        return with_role(replace(label, name=name, part=key, is_declared=True), self.columns[key])
+
+
+def with_role(label: Label, role: str) -> Label:
+    """Return a label with one of the :data:`COLUMN_ROLES`."""
+    return replace(label, role=role.removesuffix(" export"), sign=-1 if role == "net export" else 1)
+
+
+def ask_roles(
+    file: str,
+    where: str,
+    problem: str,
+    roles: Mapping[str, str],
+    otherwise: str = 'write "import", "export", "net" or "ignore" there',
+    kind: type[Unclear] = UnclearFlow,
+) -> Unclear:
+    """Return the question about some columns, with their most likely roles."""
+    setting = advise(file, f"columns = {toml_value(roles)}")
+    advice = f"{setting} if that is right; otherwise {otherwise}"
+    return kind(where, problem, advice, file, {"columns": roles})
 
 
 def advise(file: str, setting: str) -> str:
@@ -119,15 +155,9 @@ def _expected(key: str, value: object) -> str:
         is_right = isinstance(value, dict) and all(str(v) in COLUMN_ROLES for v in value.values())
         roles = ", ".join(COLUMN_ROLES)
         return "" if is_right else f'a table such as {{ "HEADER" = "export" }}, with {roles}'
-    if key == "unit" and getattr(unit_of(str(value)), "kind", "") not in ("energy", "power"):
+    if key == "unit" and not meter_unit(str(value)):
         return 'a unit of energy or power, such as "kWh"'
     return expected_value(key, value, CHOICES)
-
-
-def applies_to(section: Mapping[str, Any], file: str) -> bool:
-    """Return whether the key ``file`` of a section, a name or a pattern, matches a file."""
-    pattern = section.get("file", "*")
-    return pattern == file or fnmatchcase(file, pattern)
 
 
 def settings_of(
@@ -140,7 +170,9 @@ def settings_of(
     """
     keys: dict[str, Any] = {}
     for section in sections:
-        if applies_to(section, file) and {*section.get("header", ())} <= {*header}:
+        pattern = section.get("file", "*")
+        is_match = pattern == file or fnmatchcase(file, pattern)
+        if is_match and {*section.get("header", ())} <= {*header}:
             earlier = keys.get("columns", {}) if "header" in section else {}
             keys |= section
             if "columns" in section:

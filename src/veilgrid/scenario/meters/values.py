@@ -20,25 +20,24 @@ _EXCLUSION_SHARE: Final = 0.2
 _OVERLAP_SHARE: Final = 0.01
 
 
-@dataclass(eq=False)
-class Profile:
+@dataclass(eq=False, repr=False)
+class Column:
     """A series that may be energy: a column, or the rows that one cell names in long form.
 
     Attributes
     ----------
-    hours
-        The hour of the day of each row.
     read
         Returns the numbers, in kWh if the unit is known. Most tables never need them here.
-    samples
-        A few cells as the file has them, for a question.
+    hours, cells
+        The hour of the day of each number, and its text.
     """
 
-    header: str
-    label: Label
-    hours: Integers = field(repr=False)
-    read: Callable[[], Floats] = field(repr=False)
-    samples: Sequence[str] = ()
+    read: Callable[[], Floats]
+    hours: Integers
+    header: str = ""
+    label: Label = field(default_factory=lambda: Label(""))
+    position: int = 0
+    cells: Sequence[str] = ()
 
     @cached_property
     def kwh(self) -> Floats:
@@ -85,7 +84,7 @@ class Profile:
         """Whether its numbers support a word for feed-in or generation."""
         return self.is_idle or self.is_negative or self.follows_sun
 
-    def gives_way_to(self, fed_in: "Profile") -> bool:
+    def gives_way_to(self, fed_in: "Column") -> bool:
         """Return whether it vanishes while the other peaks, as an import does beside its export."""
         if self.is_idle or fed_in.is_idle or self.is_signed or fed_in.is_signed:
             return False
@@ -93,7 +92,7 @@ class Profile:
         is_peak = other >= np.median(other[other > 0])
         return bool(is_peak.sum() > 2 and own[is_peak].mean() < _EXCLUSION_SHARE * own.mean())
 
-    def excludes(self, fed_in: "Profile") -> bool:
+    def excludes(self, fed_in: "Column") -> bool:
         """Return whether it never flows while the other does.
 
         Import and gross generation overlap at every dawn, so the other is then no generation.
@@ -101,19 +100,24 @@ class Profile:
         is_feeding = fed_in.kwh != 0
         return bool(np.count_nonzero(self.kwh[is_feeding]) <= _OVERLAP_SHARE * is_feeding.sum())
 
-    def repeats(self, other: "Profile") -> bool:
+    def repeats(self, other: "Column") -> bool:
         """Return whether it has the energy of the other, as a column of the average power does."""
         if len(np.unique(self.kwh)) < _BALANCE_ROWS_MIN:
             return False
         return bool(np.abs(self.kwh - other.kwh).sum() < 2 * _NOISE_SHARE * np.abs(other.kwh).sum())
 
 
-def find_balances(profiles: Sequence[Profile]) -> list[dict[Profile, int]]:
+def never_falls(values: Floats) -> bool:
+    """Return whether a column may be the register of a meter that is idle most of the time."""
+    return not (np.diff(values[~np.isnan(values)]) < 0).any()
+
+
+def find_balances(columns: Sequence[Column]) -> list[dict[Column, int]]:
     """Return the sets of three or more series that add up to zero, each with its sign."""
-    active = [profile for profile in profiles if not profile.is_idle]
+    active = [column for column in columns if not column.is_idle]
     if not 3 <= len(active) <= BALANCE_COLUMNS_MAX:
         return []
-    matrix = np.array([profile.kwh for profile in active])
+    matrix = np.array([column.kwh for column in active])
     if np.unique(matrix, axis=1).shape[1] < _BALANCE_ROWS_MIN:
         return []
     products = matrix @ matrix.T
@@ -124,14 +128,14 @@ def find_balances(profiles: Sequence[Profile]) -> list[dict[Profile, int]]:
     sizes = np.where(signs != 0, np.sqrt(np.diag(products)), np.nan)
     limits = np.minimum(0.2 * np.nanmin(sizes, axis=1), 2 * _NOISE_SHARE * np.nanmax(sizes, axis=1))
     return [
-        {profile: int(sign) for profile, sign in zip(active, row, strict=True) if sign}
+        {column: int(sign) for column, sign in zip(active, row, strict=True) if sign}
         for row in signs[residuals < limits]
     ]
 
 
 def find_grid_pairs(
-    drawing: Sequence[Profile], feeding: Sequence[Profile], balances: Sequence[dict[Profile, int]]
-) -> list[tuple[Profile, Profile]]:
+    drawing: Sequence[Column], feeding: Sequence[Column], balances: Sequence[dict[Column, int]]
+) -> list[tuple[Column, Column]]:
     """Return the pairs that behave as the import and the export of one connection.
 
     Generation also peaks while nothing is drawn, but stands on the import's side of a balance.

@@ -5,14 +5,12 @@ from its values, or is left out because the grid's columns are known, or else it
 """
 
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Final
 
 import numpy as np
 
-from veilgrid.scenario.meters.meaning.values import Profile, find_balances, find_grid_pairs
+from veilgrid.scenario.meters.values import Column, find_balances, find_grid_pairs
 from veilgrid.scenario.series import labels
-from veilgrid.scenario.series.labels import Label
 
 _OPEN: Final = "open"
 _BATTERY: Final = ("battery", "charge", "discharge")
@@ -25,48 +23,44 @@ class Home:
 
     Attributes
     ----------
-    labels
-        The columns that are read, each with its role.
+    roles
+        The columns that are read, each with its role as the setting ``columns`` spells it.
     doubtful
         The columns whose role the user has to state.
     """
 
-    def __init__(self, columns: Sequence[Profile], *, is_own_file: bool, only_load: bool) -> None:
-        self.labels: dict[Profile, Label] = {}
-        for column in columns:
-            role = _role_by_header(column)
-            if role != "ignore":
-                self.labels[column] = replace(column.label, name="", role=role)
-        self._prefer_declared()
+    def __init__(self, columns: Sequence[Column], *, is_own_file: bool, only_load: bool) -> None:
+        self.roles = {column: _role_by_header(column) for column in columns}
+        self._drop(self._having("ignore"))
+        # A column gives way to the one to which the user has given its role.
+        declared = self._having(*(c.label.role for c in columns if c.label.is_declared))
+        self._drop([c for c in declared if not (c.label.is_declared or c.label.part)])
         if only_load:
             self._keep_stated_load()
-        if 1 < len(self.labels) <= _COLUMNS_MAX:
+        if 1 < len(self.roles) <= _COLUMNS_MAX:
             self._drop_idle_plant()
             self._drop_repeats()
             self._check_words()
-            self._balances = find_balances(list(self.labels))
+            self._balances = find_balances(list(self.roles))
             self._find_grid_columns()
             self._find_net_column()
-        if self._is_grid_known():
+        if self._having("net") or (self._having("import") and self._having("export")):
             self._drop_home_columns(is_own_file=is_own_file)
         else:
             self._orient_battery()
-        parts = [column.label.part for column in self.labels]
-        is_one_series = len({column.label.name for column in self.labels}) == 1 and all(parts)
-        if len(self.labels) == 1 or is_one_series:
+        parts = [column.label.part for column in self.roles]
+        is_one_series = len({column.label.name for column in self.roles}) == 1 and all(parts)
+        if len(self.roles) == 1 or is_one_series:
             self._assign(self._having(_OPEN), "")
         self.doubtful = self._having(_OPEN, "battery")
-        self.doubtful += [c for c in self.labels if self._is_unsupported_export(c)]
+        self.doubtful += [c for c in self.roles if self._is_unsupported_export(c)]
 
-    def guess(self) -> dict[Profile, str]:
+    def guess(self) -> dict[Column, str]:
         """Return the most likely role of every column, as a proposal for the user."""
-        roles = {column: label.declaration for column, label in self.labels.items()}
+        roles = self.roles | dict.fromkeys(self._having("battery"), "charge")
         unsettled = [c for c in self._having(_OPEN, "") if c.label.role != "export"]
-        for column in self._having("battery"):
-            roles[column] = "charge"
-        for column in sorted(
-            unsettled, key=lambda c: (not c.is_signed, not c.follows_sun, np.abs(c.kwh).sum())
-        ):
+        unsettled.sort(key=lambda c: (not c.is_signed, not c.follows_sun, np.abs(c.kwh).sum()))
+        for column in unsettled:
             taken = {*roles.values()}
             has_import = bool({"import", "consumption"} & taken)
             if "import" not in taken and any(map(column.gives_way_to, self._having("export"))):
@@ -81,23 +75,15 @@ class Home:
             return {column: role if role == "net" else "ignore" for column, role in roles.items()}
         return {column: "export" if role == _OPEN else role for column, role in roles.items()}
 
-    def _having(self, *roles: str) -> list[Profile]:
-        return [column for column, label in self.labels.items() if label.role in roles]
+    def _having(self, *roles: str) -> list[Column]:
+        return [c for c, role in self.roles.items() if role.removesuffix(" export") in roles]
 
-    def _assign(self, columns: Sequence[Profile], role: str, sign: int = 1) -> None:
+    def _assign(self, columns: Sequence[Column], role: str) -> None:
+        self.roles |= dict.fromkeys(columns, role)
+
+    def _drop(self, columns: Sequence[Column]) -> None:
         for column in columns:
-            self.labels[column] = replace(self.labels[column], role=role, sign=sign)
-
-    def _drop(self, columns: Sequence[Profile]) -> None:
-        for column in columns:
-            del self.labels[column]
-
-    def _prefer_declared(self) -> None:
-        """Leave out a column whose role the user has given to another one."""
-        declared = {label.role for label in self.labels.values() if label.is_declared}
-        self._drop(
-            [c for c in self._having(*declared) if not (c.label.is_declared or c.label.part)]
-        )
+            del self.roles[column]
 
     def _keep_stated_load(self) -> None:
         """Leave out all but the consumption, or else the import, if a header states either."""
@@ -105,19 +91,19 @@ class Home:
             stated = self._having(role)
             stated = [column for column in stated if not _is_worded(column)] or stated
             if len(stated) == 1 or (stated and not any(map(_is_worded, stated))):
-                self._drop([column for column in self.labels if column not in stated])
+                self._drop([column for column in self.roles if column not in stated])
                 return
 
     def _drop_repeats(self) -> None:
         """Leave out columns with unknown words that are idle, or repeat another's energy."""
-        for column in sorted(self.labels, key=lambda c: not c.label.is_power):
-            role = self.labels[column].role
-            if not (_is_worded(column) or role in _BATTERY) or len(self.labels) == 1:
+        for column in sorted(self.roles, key=lambda c: not c.label.is_power):
+            role = self.roles[column]
+            if not (_is_worded(column) or role in _BATTERY) or len(self.roles) == 1:
                 continue
             twins = [
                 other
-                for other, label in self.labels.items()
-                if other is not column and role in (_OPEN, label.role) and column.repeats(other)
+                for other, theirs in self.roles.items()
+                if other is not column and role in (_OPEN, theirs) and column.repeats(other)
                 if column.label.part == other.label.part or other.label.is_declared
             ]
             if twins or (column.is_idle and role not in ("import", "export")):
@@ -146,32 +132,32 @@ class Home:
         """Recognise the import and the export by the way in which they alternate."""
         drawing = self._having("import") or self._having(_OPEN, "", "consumption")
         feeding = self._having("export") or self._having(_OPEN, "generation")
-        if len(self.labels) == 2 and self._having("export") and feeding[0].is_idle:
+        if len(self.roles) == 2 and self._having("export") and feeding[0].is_idle:
             self._assign([c for c in self._having(_OPEN) if not c.may_feed_in], "import")
         pairs = find_grid_pairs(drawing, feeding, self._balances)
         # Beside a stated import, generation looks the same as an export.
         pairs = [
             (drawn, fed_in)
             for drawn, fed_in in pairs
-            if self.labels[fed_in].role != "generation" or self._is_difference(drawn, fed_in)
+            if self.roles[fed_in] != "generation" or self._is_difference(drawn, fed_in)
         ]
         if len(pairs) != 1:
             return
         (pair,) = pairs
         explained = {*pair}.union(*self._balances)
-        is_stated = all(self.labels[column].role != _OPEN for column in pair)
-        roles = {self.labels[column].role for column in pair} - {_OPEN}
+        is_stated = all(self.roles[column] != _OPEN for column in pair)
+        roles = {self.roles[column] for column in pair} - {_OPEN}
         is_alone = all(len(self._having(role)) == 1 for role in roles)
         # Beside other flows of the home, only a balance tells the grid from a plant or a battery.
         flows = {*self._having(_OPEN, "consumption", "generation", *_BATTERY)} - {*pair}
         is_proved = any({*pair} <= signs.keys() for signs in self._balances)
         if not flows:  # Without a word for it, the feed-in may be the whole generation.
-            is_proved |= self.labels[pair[1]].role == "export" or pair[0].excludes(pair[1])
+            is_proved |= self.roles[pair[1]] == "export" or pair[0].excludes(pair[1])
         if is_alone and (is_stated or (is_proved and {*self._having(_OPEN)} <= explained)):
             self._assign(pair[:1], "import")
             self._assign(pair[1:], "export")
 
-    def _is_difference(self, drawn: Profile, fed_in: Profile) -> bool:
+    def _is_difference(self, drawn: Column, fed_in: Column) -> bool:
         """Return whether a signed column is the first minus the second, and so the net demand."""
         return any(
             {drawn, fed_in} < signs.keys() and len(signs) == 3 and any(c.is_signed for c in signs)
@@ -201,12 +187,9 @@ class Home:
                 if sign > 0 and not grid.is_signed:
                     self._assign([grid], "import")
             elif loads or grid.is_signed or sign > 0:
-                self._assign([grid], "net", sign)
+                self._assign([grid], "net" if sign > 0 else "net export")
                 self._drop([column for column in signs if column is not grid])
             return
-
-    def _is_grid_known(self) -> bool:
-        return bool(self._having("net") or (self._having("import") and self._having("export")))
 
     def _drop_home_columns(self, *, is_own_file: bool) -> None:
         """Leave out what happens behind the meter, unless the columns may be members."""
@@ -214,7 +197,7 @@ class Home:
         if self._having("import") and self._having("export"):
             self._drop([column for column in self._having("net") if not column.label.is_declared])
         if nets := self._having("net"):
-            self._drop([c for c in self.labels if c not in nets and c not in self._having(_OPEN)])
+            self._drop([c for c in self.roles if c not in nets and c not in self._having(_OPEN)])
             grid = nets
         others = self._having(_OPEN)
         steady = [c for c in others if np.count_nonzero(c.kwh > 0) > 0.9 * len(c.kwh)]
@@ -238,40 +221,36 @@ class Home:
             self._assign([c for c in battery if not c.label.is_declared], "battery")
             return
         surplus = sum(np.abs(c.kwh) for c in plants) - sum(np.abs(c.kwh) for c in loads)
+        flows = {c: c.kwh if c.is_signed else np.abs(c.kwh) for c in battery}
         for column in self._having("battery"):
-            kwh = column.kwh if column.is_signed else np.abs(column.kwh)
-            agreement = (kwh * np.sign(surplus)).sum() / np.abs(kwh).sum()
+            agreement = (flows[column] * np.sign(surplus)).sum() / np.abs(column.kwh).sum()
             if abs(agreement) > 0.9:
                 self._assign([column], "charge" if agreement > 0 else "discharge")
-        stored = sum(
-            (column.kwh.sum() if column.is_signed else np.abs(column.kwh).sum())
-            * (-1 if label.role == "discharge" else 1)
-            for column, label in self.labels.items()
-            if label.role in ("charge", "discharge")
-        )
+        stored = sum(flows[column].sum() for column in self._having("charge"))
+        stored -= sum(flows[column].sum() for column in self._having("discharge"))
         # What goes into a battery comes out again; otherwise a column is missing or misread.
         if abs(stored) > 0.6 * sum(np.abs(column.kwh).sum() for column in battery):
             self._assign([c for c in battery if not c.label.is_declared], "battery")
 
-    def _is_unsupported_export(self, column: Profile) -> bool:
+    def _is_unsupported_export(self, column: Column) -> bool:
         """Return whether only a word among unknown ones says that a steady flow is fed in."""
-        if self.labels[column].role != "export" or not _is_worded(column) or column.may_feed_in:
+        if self.roles[column] != "export" or not _is_worded(column) or column.may_feed_in:
             return False
         if labels.is_marked(column.label.text) or column.label.identifier:
             return False
         return not any(other.gives_way_to(column) for other in self._having("import"))
 
 
-def _is_worded(column: Profile) -> bool:
+def _is_worded(column: Column) -> bool:
     """Return whether a header has unknown words and the user has not declared its role."""
     label = column.label
     return label.name not in ("", label.identifier) and not label.is_declared
 
 
-def _role_by_header(column: Profile) -> str:
+def _role_by_header(column: Column) -> str:
     label = column.label
     if label.is_declared:
-        return label.role
+        return label.declaration
     if battery := labels.battery_role(label.text):
         return battery if label.role != "ignore" or label.is_pure else "ignore"
     if label.role:

@@ -1,0 +1,275 @@
+"""Find the flows at a meter's grid connection among its series, or derive them from its balance.
+
+The balance is: import - export = consumption - generation + charge - discharge.
+"""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Final, NoReturn
+
+import numpy as np
+
+from veilgrid.errors import InputError
+from veilgrid.grid.horizon import Horizon
+from veilgrid.grid.network import Floats
+from veilgrid.scenario.meters import faults
+from veilgrid.scenario.meters.combining import Series
+from veilgrid.scenario.meters.model import MeterOptions, Quality, UnclearFlow
+from veilgrid.scenario.meters.values import Column
+from veilgrid.scenario.series.resampling import first_instant
+from veilgrid.scenario.series.times import DAY, wall_times
+
+_STANDBY_KWH: Final = 1.0
+_STANDBY_SHARE: Final = 0.05
+"""A plant may draw ``_STANDBY_KWH`` in a day, or this share of the generation of its best day."""
+_NOISE_SHARE: Final = 0.01
+_LOSS_SHARE: Final = 0.1
+"""A balance may miss these shares of the consumption; the second if it may have a battery."""
+_ANOTHER_SIGN: Final = "has another sign than the rest of a column that counts one direction"
+
+
+class Balance:
+    """The rules for the directions of the meters on one horizon. They raise what is unclear."""
+
+    def __init__(self, horizon: Horizon, options: MeterOptions) -> None:
+        self._horizon, self._options = horizon, options
+        steps = np.arange(horizon.interval_count, dtype=np.float64)
+        walls = wall_times(first_instant(horizon) + horizon.interval_minutes * steps, horizon.zone)
+        self._days = (walls // DAY - walls.min() // DAY).astype(np.int64)
+        self._hours = (walls % DAY // 60).astype(np.int64)
+
+    def flows(self, series: Mapping[str, Series]) -> dict[str, Series]:
+        """Return the import, the export or both, or else the net demand."""
+        series = self._with_feed_in(series)
+        drawn, fed_in = series.get("import"), series.get("export")
+        load, generation = series.get("consumption"), series.get("generation")
+        plain = series.get("net") or series.get("")
+        battery = series.get("charge") or series.get("discharge")
+        if plain and fed_in and (drawn or load):
+            plain.warn("is not read, because the import and the export are")
+        elif plain and (drawn or load or ("net" in series and fed_in)):
+            plain.ask("may be the import, the export or their balance", "ignore")
+        if battery and load and generation:
+            load = _with_battery(load, series)
+        elif battery and not drawn:
+            problem = "belongs to a battery, whose balance needs the consumption and the generation"
+            battery.ask(problem, "ignore", "add those columns, or the import and the export")
+        if generation and not fed_in:
+            if load and drawn:
+                fed_in = _remainder(drawn - self._net_demand(load, generation), load)
+            elif load and battery:
+                return {"net": self._net_demand(load, generation)}
+            elif not drawn and (demand := load or plain):
+                return {"net": self._without_generation(demand, generation)}
+            else:
+                _ask_for_direction(
+                    generation, "is generation, of which only a part may have been fed in"
+                )
+        elif generation and fed_in and not drawn:
+            if load:
+                drawn = self._drawn(load, generation, fed_in, has_battery=bool(battery))
+            elif plain and not (self._is_net(plain) or self._options.direction == "import"):
+                otherwise = 'write "consumption" there; if it is the balance, remove the export'
+                plain.ask("may be the import or the total consumption", "import", otherwise)
+        return self._stated_flows(drawn or load or plain, fed_in, is_plain=not (drawn or load))
+
+    def _is_net(self, series: Series) -> bool:
+        return (series.channel.label.role or self._options.direction) == "net"
+
+    def _with_feed_in(self, series: Mapping[str, Series]) -> dict[str, Series]:
+        """Make the export positive. Without one, negative generation is the export."""
+        result = dict(series)
+        fed_in, generation = series.get("export"), series.get("generation")
+        if self._options.other_files:  # Read as net demand, it would erase another file's feed-in.
+            for own in filter(None, map(series.get, ("import", "consumption"))):
+                _require_positive(own)
+        is_open = any(map(self._is_net, series.values())) or {"charge", "discharge"} & {*series}
+        is_open = is_open or (self._options.other_files and len(series) == 1)
+        if generation and np.nansum(generation.kwh) < 0 and not is_open:
+            if not fed_in or np.isnan(fed_in.kwh).all():
+                generation.warn(
+                    "is negative, so it is read as feed-in", "reverse its sign if it is not"
+                )
+                fed_in = result.pop("generation")
+            elif np.isnan(fed_in.channel.kwh).all() and np.nansum(generation.kwh) < -_STANDBY_KWH:
+                column = fed_in.channel.column
+                problem = f"is negative like feed-in, but the empty cells of {column} count as 0"
+                generation.ask(problem, "ignore", f"remove {column} to have it read as the feed-in")
+        if fed_in:
+            is_odd = min(fed_in.kwh < 0, fed_in.kwh > 0, key=np.count_nonzero)
+            if is_odd.any():
+                fed_in.ask(_ANOTHER_SIGN, "net", "correct it", mask=is_odd)
+            result["export"] = replace(fed_in, kwh=np.abs(fed_in.kwh))
+        return result
+
+    def _stated_flows(
+        self, drawn: Series | None, fed_in: Series | None, *, is_plain: bool
+    ) -> dict[str, Series]:
+        """Check the flows. Without an import, the consumption or a plain series stands for it."""
+        if drawn is None:
+            return {"export": fed_in} if fed_in else {}
+        if drawn.channel.label.is_residual:
+            problem = "is only what remains after a community's energy has been allocated"
+            drawn.warn(problem, "prefer the total consumption")
+        if fed_in:
+            _require_positive(drawn)
+            return self._completed({"import": drawn, "export": fed_in})
+        if drawn.channel.label.role != "import" and not (drawn.kwh < 0).any():
+            self._check_like_load(drawn)
+        if is_plain:
+            return {"net": drawn}
+        if not (drawn.kwh < 0).any():
+            return {"import": drawn}
+        if not (drawn.kwh > 0).any():
+            _ask_for_direction(drawn, "is marked as consumption, but is never positive")
+        drawn.warn("has negative values, which are read as feed-in", mask=drawn.kwh < 0)
+        return {"net": drawn}
+
+    def _check_like_load(self, series: Series) -> None:
+        """Ask about a series without a clear direction that looks like feed-in; warn of others."""
+        channel = series.channel
+        if channel.label.role == "net" or channel.label.is_declared or self._options.direction:
+            return
+        days = min(channel.ends[-1] - channel.begins[0], self._horizon.minutes) / DAY
+        measured = np.where(series.quality == Quality.MEASURED, series.kwh, np.nan)
+        is_solar = any(faults.looks_solar(kwh, self._hours) for kwh in (series.kwh, measured))
+        if days >= (3 if channel.is_table else 1) and is_solar:
+            problem = "is zero at night and peaks at noon, like feed-in, but is not marked as such"
+            _ask_for_direction(series, problem)
+        if channel.label.role or channel.is_table or channel.is_named or not np.nansum(series.kwh):
+            return
+        if faults.lacks_daily_rhythm(measured, self._hours, self._horizon.hours):
+            problem = "states no direction, and has no daily rhythm, like wind or water power"
+            _ask_for_direction(series, problem)
+        setting = series.advise(f'columns = {{ "{channel.key}" = "export" }}')
+        series.warn(
+            "states no direction and is read as consumption", f"if it is feed-in, {setting}"
+        )
+
+    def _completed(self, flows: dict[str, Series]) -> dict[str, Series]:
+        """Fill one direction where only the other has a reading, which must not be lost."""
+        is_known = ~np.isnan([series.kwh for series in flows.values()])
+        is_exclusive = is_known.all(axis=0).sum() < 0.5 * is_known.sum(axis=1).min()
+        for (role, series), known in zip(flows.items(), is_known, strict=True):
+            is_gap = is_known.any(axis=0) & ~known
+            # A plant may have been connected during the period.
+            has_begun = np.maximum.accumulate(known) | (role == "import")
+            is_estimated = is_gap & has_begun & (not is_exclusive)
+            sums = np.bincount(self._hours, np.nan_to_num(series.kwh))
+            means = sums / np.bincount(self._hours, known).clip(min=1)
+            kwh = np.where(is_gap, means[self._hours] * is_estimated, series.kwh)
+            quality = np.where(is_gap, is_estimated, series.quality).astype(np.uint8)
+            flows[role] = replace(series, kwh=kwh, quality=quality)
+            problem = "has no reading, though the other direction has"
+            series.warn(f"{problem}; its mean at that hour is used", mask=is_estimated)
+            series.warn(f"{problem}, and counts as 0", mask=is_gap & ~is_estimated)
+        return flows
+
+    def _without_generation(self, demand: Series, generation: Series) -> Series:
+        """Subtract a meter's generation, unless its other column is the net demand already."""
+        column = generation.channel.column
+        if self._is_net(demand):
+            generation.warn(f"is not read, because {demand.channel.column} is the net demand")
+            return demand
+        # Loggers derive consumption from two meters, so it can be slightly negative.
+        noise_kwh = _NOISE_SHARE * np.nansum(np.abs(demand.kwh)) if demand.channel.label.role else 0
+        if np.nansum(demand.kwh.clip(max=0)) < -noise_kwh:
+            problem = f"is negative, so {column} may have been subtracted already"
+            demand.ask(problem, "net", "correct it", mask=demand.kwh < 0)
+        demand.warn(f"minus {column} is read as the net demand")
+        return self._net_demand(demand, generation)
+
+    def _net_demand(self, load: Series, generation: Series) -> Series:
+        generated = _positive(generation)
+        self._check_sign(generated)
+        _warn_of_gaps(generated, load)
+        return load - generated
+
+    def _drawn(
+        self, load: Series, generation: Series, fed_in: Series, *, has_battery: bool
+    ) -> Series:
+        """Return the import of a meter that has no series of its import."""
+        generated = _positive(generation)
+        limit_kwh = (_LOSS_SHARE if has_battery else _NOISE_SHARE) * np.nansum(np.abs(load.kwh))
+        excess_kwh = [
+            np.nansum((kwh - fed_in.kwh - load.kwh).clip(min=0))
+            for kwh in (generated.kwh, np.abs(generated.kwh))
+        ]
+        if min(excess_kwh) < limit_kwh:
+            self._check_sign(generated)
+        if excess_kwh[0] >= limit_kwh:
+            # More stays in the home than it consumes, so that series may be the import itself.
+            first, second = (Column(own.kwh.copy, self._hours) for own in (load, fed_in))
+            if has_battery or not first.gives_way_to(second):
+                _ask_for_balance(load)
+            return load
+        if not has_battery:
+            problem = "has less generation than its meter has export on {:%Y-%m-%d}"
+            remedy = f'leave lost readings empty, or declare {load.channel.key} as the "import"'
+            self._limit_by_day(fed_in.kwh - generated.kwh, generated, problem, remedy)
+        _warn_of_gaps(generated, load)
+        _warn_of_gaps(fed_in, load)
+        balance = load - (generated - fed_in)
+        return replace(balance, kwh=balance.kwh.clip(min=0))
+
+    def _check_sign(self, generated: Series) -> None:
+        problem = "has another sign at {:%Y-%m-%d %H:%M} than most of the generation"
+        remedy = "give it the same sign in all rows and files"
+        self._limit_by_day(-generated.kwh.clip(max=0), generated, problem, remedy)
+
+    def _limit_by_day(self, excess: Floats, generated: Series, problem: str, remedy: str) -> None:
+        """Reject the first day whose excess is more than an inverter's standby consumption."""
+        kwh = np.nan_to_num(excess)
+        best_kwh = np.bincount(self._days, np.nan_to_num(generated.kwh).clip(min=0)).max()
+        is_beyond = np.bincount(self._days, kwh) > max(_STANDBY_KWH, _STANDBY_SHARE * best_kwh)
+        if is_beyond.any() and generated.channel.settings.outliers != "keep":
+            worst = int(np.argmax(kwh * (self._days == is_beyond.argmax())))
+            problem = problem.format(self._horizon.local_time(worst))
+            advice = f"{remedy}; if it is true, " + generated.advise('outliers = "keep"')
+            raise InputError([UnclearFlow(generated.location(worst), problem, advice)])
+
+
+def _with_battery(load: Series, series: Mapping[str, Series]) -> Series:
+    """Return the consumption plus what a battery takes, minus what it gives."""
+    for role, direction in (("charge", -1), ("discharge", 1)):
+        if flow := series.get(role):  # A column of one direction may have either sign.
+            sign = -1 if (np.nan_to_num(flow.kwh) <= 0).all() else 1
+            load -= replace(flow, kwh=direction * sign * flow.kwh)
+    return load
+
+
+def _remainder(balance: Series, load: Series) -> Series:
+    """Return what a balance leaves for the export, which cannot be negative."""
+    if -np.nansum(balance.kwh.clip(max=0)) > _LOSS_SHARE * np.nansum(np.abs(load.kwh)):
+        _ask_for_balance(load)
+    return replace(balance, kwh=balance.kwh.clip(min=0))
+
+
+def _positive(generation: Series) -> Series:
+    """Return the generation with a positive sum; a file may give it either sign."""
+    return replace(generation, kwh=generation.kwh * (-1 if np.nansum(generation.kwh) < 0 else 1))
+
+
+def _require_positive(series: Series) -> None:
+    if (series.kwh < 0).any():
+        series.ask(_ANOTHER_SIGN, "net", "correct it", mask=series.kwh < 0)
+
+
+def _warn_of_gaps(series: Series, load: Series) -> None:
+    """Report lost consumption. An empty cell may mean a sleeping inverter or a lost reading."""
+    problem = f"has no reading, so the import cannot be derived from {load.channel.column}"
+    setting = series.advise('missing = "zero"')
+    advice = f"if empty cells mean 0, {setting}; remove a column that is not measured"
+    series.warn(problem, advice, np.isnan(series.kwh) & ~np.isnan(load.kwh))
+
+
+def _ask_for_balance(load: Series) -> NoReturn:
+    problem = "does not add up with the generation and the other columns of its meter"
+    load.ask(problem, "import", "add the columns of any battery")
+
+
+def _ask_for_direction(series: Series, problem: str) -> NoReturn:
+    otherwise = 'write "import" or "net" there'
+    if not series.channel.is_table and series.channel.label.role in ("", "generation"):
+        otherwise += "; --direction applies to all such files"
+    series.ask(problem, "export", otherwise)

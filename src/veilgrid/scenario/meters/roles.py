@@ -1,0 +1,334 @@
+"""Give the columns of a table their meters and roles, or raise the questions about them.
+
+A table is either one meter's *export*, whose headers name quantities, or a *table of members*.
+There, ``anna export`` is anna's feed-in, and ``Huber Export GmbH`` is a firm: a keyword beside
+other words counts only if the values or another header support it.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from itertools import filterfalse, permutations
+from typing import NoReturn
+
+import numpy as np
+
+from veilgrid.errors import InputError
+from veilgrid.scenario.meters.columns import Table, read_titles
+from veilgrid.scenario.meters.home import Home
+from veilgrid.scenario.meters.model import DIRECTIONS, group_by
+from veilgrid.scenario.meters.settings import advise, ask_roles, with_role
+from veilgrid.scenario.meters.values import (
+    BALANCE_COLUMNS_MAX,
+    Column,
+    find_balances,
+    find_grid_pairs,
+)
+from veilgrid.scenario.series import labels
+from veilgrid.scenario.series.labels import Label
+from veilgrid.scenario.series.settings import Unclear
+from veilgrid.scenario.series.time_columns import split_words
+from veilgrid.scenario.series.times import DAY
+from veilgrid.tables.diagnostics import format_names
+
+
+def assign_roles(table: Table) -> None:
+    """Keep the columns of a table that are read, and give them their final labels."""
+    grid, columns, settings = table.grid, table.columns, table.settings
+    if columns and not settings.columns and (grid.sheet or not grid.has_header):
+        problem = "has readings in several sheets" if grid.sheet else "is not a header"
+        _ask_for_columns(table, problem, "" if grid.sheet else "add one such as time,import [kWh]")
+    chosen = {column: column.label for column in columns} if grid.labels else _interpret(table)
+    if not chosen:
+        _ask_for_columns(table, "has no column of electric energy or power", "")
+    # In a title, "export" also means a download, so the values have to support it.
+    is_download = table.title.role == "export" and not table.title.text
+    if is_download and not all(column.may_feed_in for column in chosen):
+        table.title = read_titles(grid, skipped=r"(?i)export(ed|s)?")
+    for column, label in chosen.items():
+        is_open = label.role not in ("import", "export") and not label.is_declared
+        column.label = replace(label, role=settings.direction or label.role) if is_open else label
+    table.columns = list(chosen)
+    wanted = [column for column in chosen if table.context.listed(column.label.name)]
+    if table.context.options.only_names and wanted:
+        table.skipped |= {*table.texts, *(column.position for column in chosen)}
+        table.columns = wanted
+
+
+def _interpret(table: Table) -> dict[Column, Label]:
+    columns, file = table.columns, table.grid.file
+    names_meters = is_table_of_members(table)
+    if names_meters is None:
+        table.survey(dict.fromkeys(columns, ""), table.grid.header, is_table=True)
+        headers = format_names(column.header for column in columns)
+        problem = f"may be one member's export, or have a member in each of the columns {headers}"
+        advice = f"if they are members, {advise(file, 'table = true')}; otherwise table = false"
+        guess = not any(labels.has_known_word(column.label.text) for column in columns)
+        raise InputError([Unclear(file, problem, advice, file, {"table": guess})])
+    table.names_meters = names_meters
+    if names_meters:
+        return member_labels(table, columns)
+    names = _names(columns)
+    first = min(names, default="")
+    if all(name.startswith(first) for name in names) and not labels.names_quantity(first):
+        table.header_name = first
+    chosen = home_labels(table, _without_strays(table), columns)
+    point = max((label.identifier for label in chosen.values()), default="")
+    return {c: replace(label, name=point, identifier=point) for c, label in chosen.items()}
+
+
+def _ask_for_columns(table: Table, problem: str, remedy: str) -> NoReturn:
+    """Raise the question about a file whose headers cannot be relied on."""
+    roles = dict.fromkeys(table.columns, "ignore")
+    for column in sorted(table.columns, key=lambda own: own.label.role not in DIRECTIONS):
+        role = "export" if column.label.role == "export" or column.follows_sun else "import"
+        if role not in roles.values() and not column.is_idle:
+            roles[column] = role
+    table.survey(roles, (), is_table=False)
+    proposal = {column.header: role for column, role in roles.items()}
+    table.ask(table.header_location, problem, remedy, **{"columns": proposal} if roles else {})
+
+
+def _location(table: Table, column: Column) -> str:
+    kind = "column" if column.header in table.grid.header else "rows"
+    return f"{table.grid.file} {kind} {column.header}"
+
+
+def is_table_of_members(table: Table) -> bool | None:
+    """Return whether the headers name meters. The first rule that applies decides.
+
+    If none does, a file on its own is a table of members. For a file that has a name of its own in
+    a folder the result is ``None``, because it may as well be that member's export.
+    """
+    numeric = [column for column in table.columns if column.label.role != "ignore"]
+    varying = [column for column in numeric if column.label.role or not column.label.is_constant]
+    energies = varying or [c for c in numeric if not np.isnan(c.read()).all()] or numeric
+    for rule in (_by_declaration, _by_layout, _by_values, _by_words):
+        if (is_table := rule(table, energies)) is not None:
+            return is_table
+    # Headers that are written as "anna export" suffice if the rest have no known word.
+    plain = [c for c in energies if not (c.label.name and labels.is_marked(c.label.text))]
+    has_words = any(labels.has_known_word(column.label.text) for column in plain)
+    has_notation = _has_marked_names(energies) or (len(plain) < len(energies) and not has_words)
+    return None if table.is_own_file and len(_names(energies)) > 1 and not has_notation else True
+
+
+def _by_declaration(table: Table, energies: Sequence[Column]) -> bool | None:
+    settings, listed = table.settings, table.context.listed
+    if settings.table is not None or settings.name:
+        return bool(settings.table)
+    if any(listed(column.label.name) for column in table.columns):
+        return True
+    if listed(labels.name_of_file(table.grid.file)):
+        return False
+    is_net = settings.direction == "net" and len(energies) > 1 and _names(table.columns)
+    return True if is_net else None
+
+
+def _by_layout(table: Table, energies: Sequence[Column]) -> bool | None:
+    own = [column.label for column in energies]
+    names = {split_words(name) for name in _names(energies)}
+    if len({label.identifier for label in own} - {""}) > 1:
+        return True
+    has_bare_import = any(not a.name and a.role in ("import", "consumption") for a in own)
+    if table.is_long or not names or has_bare_import:
+        return False
+    # People add neither a constant nor an end time to a table of theirs.
+    has_extras = len(table.times.positions) > 2 or 1 in map(len, table.texts.values())
+    if len(own) == 1 and (table.has_identifier or has_extras):
+        return False
+    stem = {*split_words(labels.name_of_file(table.grid.file)).split()}
+    if any({*name.split()} <= stem for name in names):  # The file is named after a column.
+        return True
+    has_bare_role = any(a.role and labels.is_nameless(a) and not a.is_declared for a in own)
+    is_export = len(own) <= 2 or len(names) == 1 or has_bare_role or table.has_identifier
+    return False if table.is_own_file and is_export and not _has_marked_names(energies) else None
+
+
+def _by_values(table: Table, energies: Sequence[Column]) -> bool | None:
+    """Recognise a home: all its columns belong to the grid connection or to its balance."""
+    owners = {column.label.name for column in energies if column.label.role} - {""}
+    has_owner = any(all(c.label.name.startswith(owner) for c in energies) for owner in owners)
+    if not 2 <= len(energies) <= BALANCE_COLUMNS_MAX or has_owner:
+        return None
+    active = [column for column in energies if not column.is_idle]
+    twin_count = sum(
+        column.label.is_power and other.label.unit.endswith("h") and column.repeats(other)
+        for column, other in permutations(active, 2)
+    )
+    positive = [column for column in active if not column.is_negative]
+    # A member's feed-in would be negative or marked, so this is a plant behind a meter.
+    has_plant = any(c.follows_sun and not (c.label.role or c.is_signed) for c in positive)
+    if 0 < 2 * twin_count == len(active) or (table.is_own_file and has_plant):
+        return False
+    balances = find_balances(active)
+    for pair in find_grid_pairs(positive, positive, balances):
+        is_explained = table.is_own_file or {*active} <= {*pair}.union(*balances)
+        if is_explained and not all(column.label.role for column in pair):
+            return False
+    return None
+
+
+def _by_words(table: Table, energies: Sequence[Column]) -> bool | None:
+    """Break the tie: an export has a word for a quantity in most of its headers."""
+    columns = [column for column in energies if not column.label.identifier]
+    if _has_marked_names(columns) and not table.is_own_file:
+        return True
+    ignored = [column for column in table.columns if column.label.role == "ignore"]
+    columns += [column for column in ignored if labels.battery_role(column.header)]
+    count = sum(
+        not label.name or labels.names_quantity(label.text) or labels.is_plant(label.text)
+        for label in (column.label for column in columns)
+    )
+    if count == len(columns) and (labels.name_of_file(table.grid.file) or count > 1):
+        return False
+    return False if table.is_own_file and 2 * count >= len(columns) else None
+
+
+def _names(columns: Sequence[Column]) -> set[str]:
+    return {column.label.name for column in columns if not column.label.identifier} - {""}
+
+
+def _has_marked_names(columns: Sequence[Column]) -> bool:
+    """Return whether each header has a direction and a name: ``anna import, mill export``."""
+    is_marked = (not labels.is_nameless(c.label) and labels.role_of(c.label.text) for c in columns)
+    return len(_names(columns)) > 1 and all(is_marked)
+
+
+def _without_strays(table: Table) -> list[Column]:
+    """Leave out an export's columns that are empty, constant, or without a unit like others."""
+    is_same_day = np.diff(table.times.clock[table.rows] // DAY) == 0
+    numeric = [column for column in table.columns if column.label.role != "ignore"]
+    columns = [  # The others repeat a figure of the day, such as its total, in every row.
+        c
+        for c in numeric
+        if c.label.role
+        or c.label.is_constant
+        or np.nan_to_num(np.diff(c.read()))[is_same_day].any()
+    ] or numeric
+    stated = [column.label for column in columns if not column.label.name]
+    has_units = any(column.label.unit for column in columns)
+    has_units |= bool(stated) and table.unit_column() is not None
+
+    def is_stray(column: Column) -> bool:
+        label = column.label
+        if label.is_declared or label.identifier:
+            return False
+        if label.is_register and label.name and any(other.role for other in stated):
+            return True
+        if label.role or label.unit:
+            return not label.role and bool(np.isnan(column.read()).all())
+        return label.is_constant or bool(has_units and label.name and not column.follows_sun)
+
+    kept = set(filterfalse(is_stray, columns)) or set(columns[-1:])
+    return [column for column in table.columns if column in kept or column.label.role == "ignore"]
+
+
+def home_labels(
+    table: Table, columns: Sequence[Column], offered: Sequence[Column]
+) -> dict[Column, Label]:
+    """Return the labels of one meter's columns, or raise the question about all ``offered``."""
+    file, context = table.grid.file, table.context
+    home = Home(columns, is_own_file=table.is_own_file, only_load=context.options.only_load)
+    is_decided = not home.doubtful or (table.settings.direction and len(home.roles) == 1)
+    roles = home.roles if is_decided else home.guess()
+    table.survey({c: roles.get(c, "ignore") for c in offered}, table.grid.header, is_table=False)
+    if not is_decided:
+        proposal = {column.header: role for column, role in roles.items()}
+        problem = f"has no known direction, and {format_names(proposal)} may belong to one meter"
+        if len(proposal) == 1:
+            problem = "has a word for feed-in, but its values are like those of a consumer"
+        otherwise = "correct the roles, or write table = true if the columns are members"
+        where = _location(table, home.doubtful[-1])
+        raise InputError([ask_roles(file, where, problem, proposal, otherwise)])
+    chosen = {column: with_role(replace(column.label, name=""), roles[column]) for column in roles}
+    for column, label in chosen.items():
+        if label.role in DIRECTIONS and column.label.name and not column.label.role:
+            problem = f"is read as the {label.role}, because of its values"
+            advice = "otherwise " + advise(file, f'columns = {{ "{column.header}" = "..." }}')
+            context.diagnostics.add_warning(_location(table, column), problem, advice)
+    return chosen
+
+
+def member_labels(table: Table, columns: Sequence[Column]) -> dict[Column, Label]:
+    """Return the labels of columns that name members, or raise the questions about them."""
+    by_name = group_by(columns, lambda column: column.label.name)
+    has_list = any(map(table.context.listed, by_name))
+    chosen, roles, errors = {}, {}, []
+    for column in columns:
+        siblings = [c for c in by_name[column.label.name] if c is not column and c.label.name]
+        label = _member_label(table, column, siblings)
+        problem = "may be a member, or hold something other than energy"
+        if label.is_declared or table.context.listed(label.text):
+            guess = ""
+        elif label.role == "ignore":
+            guess = "" if has_list else _guess_other_quantity(column, columns)
+        elif _lacks_support(table, column, label, siblings):
+            problem = "has a word for feed-in, but its values are like those of a consumer"
+            guess = "net"
+        else:
+            guess = "ignore" if _is_code(column, columns) else ""
+        if label.role != "ignore":
+            chosen[column], roles[column] = label, label.declaration
+        if guess:
+            roles[column] = guess
+            where, proposal = _location(table, column), {column.header: guess}
+            errors.append(ask_roles(table.grid.file, where, problem, proposal, kind=Unclear))
+    table.survey(roles, table.grid.header, is_table=True)
+    if errors:
+        raise InputError(errors)
+    return chosen
+
+
+def _member_label(table: Table, column: Column, siblings: Sequence[Column]) -> Label:
+    """Decide whether a word for a direction is one, or a part of the member's name."""
+    label, role = column.label, labels.role_of(column.label.text)
+    whole = replace(label, name=label.text or column.header)
+    if label.is_declared:
+        is_keyword = role == label.role or siblings or label.identifier
+        return label if label.name and (is_keyword or labels.is_marked(label.text)) else whole
+    if table.context.listed(whole.name):
+        is_plant = role in ("export", "generation") and not column.is_negative
+        return replace(label, role="export") if is_plant and column.follows_sun else label
+    if not label.name or (label.name.isdigit() and label.role and not siblings):
+        return whole
+    if not role or siblings or _is_marked(table, label) or not labels.has_role_inside(label.text):
+        return label
+    is_name = role in ("import", "consumption") or column.is_negative or column.is_signed
+    return replace(whole, role="", part="") if is_name else label
+
+
+def _is_marked(table: Table, label: Label) -> bool:
+    return bool(
+        label.identifier or table.context.listed(label.name) or labels.is_marked(label.text)
+    )
+
+
+def _lacks_support(table: Table, column: Column, label: Label, siblings: Sequence[Column]) -> bool:
+    """Return whether nothing but a capitalised or bare word says that a column is fed in."""
+    if label.name == label.text and not label.identifier:
+        return label.role == "export" and not column.may_feed_in
+    if label.role not in ("export", "generation") or _is_marked(table, label):
+        return False
+    is_paired = bool(siblings) and not labels.has_role_inside(label.text)
+    return not (is_paired or column.may_feed_in or any(s.gives_way_to(column) for s in siblings))
+
+
+def _guess_other_quantity(column: Column, columns: Sequence[Column]) -> str:
+    """Return the likely role of a header such as ``Sarah Price``; empty if it is no member."""
+    if column.label.has_other_unit or column.label.is_constant:
+        return ""
+    if not column.label.is_pure:
+        return "net"
+    sizes = [np.abs(c.kwh).mean() for c in columns if c.label.role != "ignore"]
+    is_similar = bool(sizes) and min(sizes) / 3 < np.abs(column.kwh).mean() < 3 * max(sizes)
+    is_measured = len(np.unique(column.kwh)) > 12 and (column.kwh % 1).any()
+    return "ignore" if is_similar and is_measured else ""
+
+
+def _is_code(column: Column, columns: Sequence[Column]) -> bool:
+    """Return whether a constant is a whole number among measurements that have fractions."""
+    if not column.label.is_constant or column.label.unit or column.label.role:
+        return False
+    value = float(np.nan_to_num(column.read()).max())
+    others = (other for other in columns if not other.label.is_constant)
+    return value > 0 and value.is_integer() and any((other.kwh % 1).any() for other in others)

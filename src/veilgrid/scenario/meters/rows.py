@@ -1,0 +1,179 @@
+"""Split the rows of a table in *long form*, whose text columns name each row's meter or role.
+
+A *group* is the rows of one series, with the label that their cells give it. The text of that label
+is the cell by which the setting ``columns`` calls the group.
+"""
+
+import re
+from dataclasses import replace
+from typing import Final, TypeAlias
+
+import numpy as np
+
+from veilgrid.errors import Finding, InputError
+from veilgrid.grid.network import Floats, Integers
+from veilgrid.scenario.meters.columns import Table, holds_codes
+from veilgrid.scenario.meters.model import group_by
+from veilgrid.scenario.meters.roles import home_labels, member_labels
+from veilgrid.scenario.meters.settings import with_role
+from veilgrid.scenario.meters.values import Column
+from veilgrid.scenario.series import labels
+from veilgrid.scenario.series.labels import METERING_POINT, Label
+from veilgrid.scenario.series.times import DAY
+from veilgrid.tables.diagnostics import format_names
+
+Group: TypeAlias = tuple[Label, Integers]
+_QUANTITIES_MAX: Final = 4
+"""In one member's file, this many different cells in a column name quantities, not meters."""
+_COMMODITIES: Final = re.compile(r"gas|water|wasser|m[3³]|k?varh?|kvah?", re.IGNORECASE)
+
+
+def split_rows(table: Table) -> list[Group]:
+    """Split the rows by the column that names their meter, and by the one that names their role."""
+    rows, texts, words = _electricity_rows(table), table.texts, table.words
+    others = [p for p in texts if texts[p] and not labels.QUALITY.search(words(p))]
+    registers = [position for position in others if _names_roles(table, position)]
+    register = max(registers, key=lambda p: len({*map(labels.role_of, texts[p])}), default=None)
+    others = [position for position in others if position != register]
+    keys = [position for position in others if labels.IDENTIFIER.search(words(position))]
+    constant = [position for position in keys if len(texts[position]) == 1]
+    keys = [p for p in keys if p not in constant]
+    keys = [p for p in keys if not (constant and labels.SERIAL_NUMBER.fullmatch(words(p)))]
+    if table.names_meters and not table.is_long and len(table.columns) > 1:
+        keys = []  # The headers name the meters, and the cells are notes.
+    if not keys and table.times.repeats(rows):
+        keys = [position for position in others if 1 < len(texts[position]) < len(rows)]
+        keys = [p for p in keys if register is None or holds_codes(texts[p], len(rows))][:1]
+        if keys and register is None and _names_quantities(table, texts[keys[0]]):
+            register = keys.pop()
+    if keys:
+        key = max(keys, key=lambda position: len(texts[position]))
+        by_cell = _split(table, rows, key)
+        if "" in by_cell:
+            where = table.grid.location(key, int(table.grid.lines[by_cell[""][0]]))
+            raise InputError([Finding(where, "is empty", "name the meter of every row")])
+        if register is None:
+            return _named_groups(table, by_cell)
+        groups = [(Label("", name), own) for name, own in by_cell.items()]
+    else:
+        points = [texts[p][0] for p in constant if METERING_POINT.fullmatch(texts[p][0])]
+        people = [texts[p][0] for p in constant if labels.PERSON.search(words(p))]
+        groups = [(Label("", "".join(people[:1]), identifier="".join(points[:1])), rows)]
+    if register is None:
+        return groups
+    return [group for meter in groups for group in _split_by_role(table, *meter, register)]
+
+
+def _names_roles(table: Table, position: int) -> bool:
+    """Return whether the cells of a column are directions, and not names with such a word."""
+    words, cells = table.words(position), table.texts[position]
+    if len(cells) > 50 or (table.names_meters and not table.is_long):
+        return False
+    if labels.PERSON.search(words) or any(map(table.context.listed, cells)):
+        return False
+    is_key = len(cells) > 1 and (table.settings.table or labels.IDENTIFIER.search(words))
+    if is_key and any(labels.parse_label(cell, table.grid.layout).name for cell in cells):
+        return False
+    return any(labels.role_of(cell) or cell in table.settings.columns for cell in cells)
+
+
+def _names_quantities(table: Table, cells: list[str]) -> bool:
+    """Return whether the cells that tell the rows of one time apart belong to one meter."""
+    if table.settings.table is not None:
+        return not table.settings.table
+    has_names = any(cell.isdecimal() or table.context.listed(cell) for cell in cells)
+    return table.is_own_file and len(cells) <= _QUANTITIES_MAX and not has_names
+
+
+def _split(table: Table, rows: Integers, position: int) -> dict[str, Integers]:
+    groups = group_by(rows.tolist(), table.grid.columns[position].__getitem__)
+    return {cell: np.array(own) for cell, own in groups.items()}
+
+
+def _as_column(table: Table, cell: str, label: Label, rows: Integers, clock: Floats) -> Column:
+    """Return the first numbers of the rows of a cell, as a column with the times ``clock``."""
+    first = table.columns[0]
+    places = np.searchsorted(clock, table.times.clock[rows])
+    values, cells = np.full(len(clock), np.nan), np.full(len(clock), "", object)
+    values[places] = first.read()[np.searchsorted(table.rows, rows)]
+    cells[places] = [table.grid.columns[first.position][row] for row in rows.tolist()]
+    hours = (clock % DAY // 60).astype(np.int64)
+    return Column(values.copy, hours, cell, table.settings.declare(cell, label), 0, cells.tolist())
+
+
+def _named_groups(table: Table, by_cell: dict[str, Integers]) -> list[Group]:
+    """Interpret cells that name meters, such as ``ben`` and ``anna export``."""
+    columns = []
+    for cell, rows in by_cell.items():
+        label = labels.parse_label(cell, table.grid.layout)
+        if table.context.listed(cell) or label.role in ("", "ignore"):
+            label = Label(cell, cell)
+        if not table.settings.ignores(cell):
+            columns.append(_as_column(table, cell, label, rows, np.unique(table.times.clock[rows])))
+    chosen = {column: column.label for column in columns}
+    # Without a direction in the cells, any question is one about the table's own columns.
+    if len(table.columns) == 1 or any(column.label.role for column in columns):
+        chosen = member_labels(table, columns)
+    return [
+        (replace(label, text=column.header, identifier=""), by_cell[column.header])
+        for column, label in chosen.items()
+    ]
+
+
+def _split_by_role(table: Table, meter: Label, rows: Integers, position: int) -> list[Group]:
+    """Split the rows of a meter by direction, and by tariff register if their times repeat."""
+    by_cell = _split(table, rows, position)
+    roles = _roles_of_cells(table, by_cell, rows)
+    is_drawn = bool({"import", "consumption"} & {*roles.values()})
+    groups: list[Group] = []
+    for role, cells in group_by(by_cell, roles.__getitem__).items():
+        label = with_role(replace(meter, text=cells[0]), role)
+        own = np.sort(np.concatenate([by_cell[cell] for cell in cells]))
+        if role == "ignore" or (not role and is_drawn):
+            problem = f"has rows of {format_names(cells)}, which are not read"
+            table.context.diagnostics.add_warning(table.grid.location(position), problem)
+        elif len(cells) > 1 and table.times.repeats(own):
+            groups += [(replace(label, part=labels.part_of(cell)), by_cell[cell]) for cell in cells]
+        else:
+            groups.append((label, own))
+    return groups
+
+
+def _roles_of_cells(table: Table, by_cell: dict[str, Integers], rows: Integers) -> dict[str, str]:
+    """Return the role of the rows of each cell. Unless words suffice, they count as columns."""
+    settings, layout = table.settings, table.grid.layout
+    roles = {cell: labels.role_of(cell) for cell in by_cell}
+    is_distinct = len({*roles.values()}) == len(roles) or "export" in roles.values()
+    is_clear = all(roles.values()) and (is_distinct or not table.times.repeats(rows))
+    is_declared = any(cell in settings.columns or cell in settings.ignore for cell in roles)
+    if (is_clear or layout.shape == "NEM12") and not is_declared:
+        return roles
+    clock = np.unique(table.times.clock[rows])
+    columns = [
+        _as_column(table, cell, labels.parse_label(cell, layout), own, clock)
+        for cell, own in by_cell.items()
+        if not settings.ignores(cell)
+    ]
+    chosen = home_labels(table, columns, columns)
+    return dict.fromkeys(roles, "ignore") | {c.header: a.declaration for c, a in chosen.items()}
+
+
+def _electricity_rows(table: Table) -> Integers:
+    """Leave out the rows of gas and water, and all rows of a meter that counts volume."""
+    rows = table.rows
+    for position, texts in table.texts.items():
+        others = sorted(filter(_COMMODITIES.fullmatch, texts[:50]))
+        if not others or labels.PERSON.search(table.words(position)):
+            continue
+        is_other = table.has_cell(position, others)[rows]
+        for key in table.texts if {"m3", "m³"} & {*others} else ():
+            if "ean" in table.words(key).split():
+                is_other |= table.has_cell(key, _split(table, rows[is_other], key))[rows]
+        where, problem = table.grid.location(position), f"has rows of {format_names(others)}"
+        if is_other.all():
+            raise InputError([Finding(where, f"{problem}, and none of electricity")])
+        table.context.diagnostics.add_warning(where, f"{problem}, which are not read")
+        rows = rows[~is_other]
+    for position in table.texts if len(rows) < len(table.rows) else ():
+        table.texts[position] = list(filter(None, _split(table, rows, position)))
+    return rows

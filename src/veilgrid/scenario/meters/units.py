@@ -1,0 +1,158 @@
+"""Find the unit of a column's numbers, and convert them to kWh or kW."""
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+import numpy as np
+
+from veilgrid.errors import Finding, InputError
+from veilgrid.grid.network import Floats, Integers
+from veilgrid.scenario.discovery import InputFile
+from veilgrid.scenario.meters.columns import Table
+from veilgrid.scenario.meters.settings import advise
+from veilgrid.scenario.meters.values import Column, never_falls
+from veilgrid.scenario.series.labels import is_certain_unit, meter_unit, unit_of_cell, unit_within
+from veilgrid.scenario.series.times import DAY, usual_step
+from veilgrid.tables.diagnostics import format_names, quote_text
+from veilgrid.tables.numbers import NO_READING, Numbers
+from veilgrid.tables.units import unit_of, unit_symbol
+
+UNIT_ADVICE: Final = "end the file's name with its unit, as in readings_kwh.csv"
+POWER_MIN_KW: Final = 0.005
+"""Hardly any meter has a lower average power."""
+_POWER_MAX_KW: Final = 1000.0
+_DAYS_MIN: Final = 3
+_BUSY_SHARE_MIN: Final = 0.9
+
+
+def unit_of_file(file: InputFile) -> str:
+    """Return the unit that its caller gave a file, or else the one that its name contains."""
+    name = re.sub(r"(?i)(?<![\d_.-])[ _-]?\d{1,3}([.,]\d)? ?kw\b", "", file.name.rpartition("/")[2])
+    name = re.sub(r"KW[ _-]\d\d?(?!\d)", "", name)  # This is a calendar week.
+    parts = re.split(r"[\W_]+", name)[1:]
+    units = {meter_unit(part) for part in parts if part != "W"} - {""}
+    return meter_unit(file.unit) or (units.pop() if len(units) == 1 else "")
+
+
+def column_unit(table: Table, column: Column, numbers: Numbers, file_unit: str) -> str:
+    """Return the unit of a column; empty if another column has that of each row."""
+    in_cells = unit_symbol(numbers.unit)
+    if in_cells and not meter_unit(in_cells):
+        problem = "has cells in a unit that is not one of energy or power"
+        table.ask(table.grid.location(column.position), problem, columns={column.header: "ignore"})
+    unit = in_cells or meter_unit(table.settings.unit) or column.label.unit
+    if unit or table.unit_column() is not None:
+        return unit
+    return _default_unit(table, column, numbers.values, file_unit)
+
+
+def _default_unit(table: Table, column: Column, values: Floats, file_unit: str) -> str:
+    """Return the unit of a column whose header, cells and rows state none."""
+    file, options, warn = (
+        table.grid.file,
+        table.context.options,
+        table.context.diagnostics.add_warning,
+    )
+    stated = table.title.unit or table.grid.layout.unit
+    unit = stated or file_unit or meter_unit(options.unit)
+    if size_unit := column.label.size_unit:
+        sharing = [c for c in table.columns if size_unit in (c.label.size_unit, c.label.unit)]
+        if unit not in ("", size_unit) and not 1 < len(sharing) == len(table.columns):
+            problem = f"may be in {size_unit}, or in {unit} with a size in its name"
+            remedy = f"add [{size_unit}] or [{unit}] to the header"
+            table.ask(table.grid.location(column.position), problem, remedy, unit=unit)
+        return size_unit
+    if not (unit or table.names_meters or re.search(r"\d\W*[kM]?W", column.header)):
+        unit = unit_within(column.header)
+    symbol, doubt = ("", "") if stated else _possible_unit(table)
+    if unit and symbol not in ("", unit):
+        advice = "to confirm or correct that, " + advise(file, 'unit = "..."')
+        warn(file, f"is read in {unit}, because {doubt}", advice)
+    if unit:
+        return unit
+    if not symbol and options.default_unit:
+        warn(file, f"states no unit and is read in {options.default_unit}", UNIT_ADVICE)
+    elif not symbol and _is_plainly_kwh(table):
+        problem = "states no unit and is read in kWh, because no other unit fits its values"
+        warn(file, problem, UNIT_ADVICE)
+    elif (sizes := np.abs(values[np.nan_to_num(values) != 0])).any():
+        is_large = np.median(sizes) > 20 and not never_falls(values)
+        is_log = (table.times.clock[table.rows] % 1 != 0).mean() > 0.5
+        guess = ("W" if is_log else "Wh") if is_large else "kWh"
+        problem = "; ".join(filter(None, ["does not state its unit", doubt]))
+        table.ask(file, problem, f"{UNIT_ADVICE}, pass --unit", unit=guess)
+    return options.default_unit or "kWh"
+
+
+def _possible_unit(table: Table) -> tuple[str, str]:
+    """Return a symbol among the cells or titles that may be a unit or a code, and that doubt."""
+    for position, texts in table.texts.items():
+        if symbol := next(filter(None, map(unit_of_cell, texts[:9])), ""):
+            return symbol, f"{symbol} in the column {table.grid.header[position]} may be a code"
+    for line, cells in table.grid.titles:
+        symbol = unit_within(text := " ".join(cells))
+        if symbol and not is_certain_unit(text):
+            return symbol, f"{symbol} in row {line} may be a code"
+    return "", ""
+
+
+def _is_plainly_kwh(table: Table) -> bool:
+    """Return whether the values of an export can only be a consumer's kilowatt-hours.
+
+    Hourly rows and registers leave only the scale open. In Wh the meter would draw less than any
+    does, and in MWh more than the limit. Unlike gas, electricity flows at all hours.
+    """
+    clock = table.times.clock[table.rows]
+    order, step = np.argsort(clock, kind="stable"), usual_step(clock)
+    if table.names_meters or len(clock) * step < _DAYS_MIN * DAY:
+        return False
+    power_kw = np.zeros(len(clock))
+    for column in table.columns:
+        values = column.read()[order]
+        if never_falls(values):
+            values = np.diff(values, prepend=np.nan)
+        elif step != 60:
+            return False
+        power_kw += np.nan_to_num(np.abs(values)) * 60 / step
+    limit_kw = table.context.options.power_max_kw
+    is_too_large = 1000 * power_kw.max() > (limit_kw if limit_kw < np.inf else _POWER_MAX_KW)
+    is_too_small = power_kw.mean() / 1000 < POWER_MIN_KW and (power_kw % 1).any()
+    return bool(is_too_large and is_too_small and np.mean(power_kw > 0) > _BUSY_SHARE_MIN)
+
+
+def convert(
+    table: Table, position: int, values: Floats, rows: Integers, unit: str
+) -> tuple[Floats, str]:
+    """Return the values of some rows in kWh or kW, and their unit or that of the first of them."""
+    if unit or (source := table.unit_column(position)) is None:
+        return _in_kilo(values, unit), unit
+    stated = [text for text in table.texts[source] if not NO_READING.fullmatch(text)]
+    cells = table.grid.columns[source]
+    texts = np.array([stated[0] if len(stated) == 1 else cells[row] for row in rows], object)
+    units = {text: unit_of_cell(text) for text in dict.fromkeys(texts[~np.isnan(values)].tolist())}
+    if not all(units.values()) or len({unit.endswith("h") for unit in units.values()}) > 1:
+        problem = f"is in {format_names(map(quote_text, units))}; either energy or power is needed"
+        raise InputError([Finding(table.grid.location(position), problem)])
+    for text, symbol in units.items():
+        values = np.where(texts == text, _in_kilo(values, symbol), values)
+    return values, next(iter(units.values()), "kWh")
+
+
+def _in_kilo(values: Floats, symbol: str) -> Floats:
+    unit = unit_of(symbol)
+    factor = float(unit.size * 1000) if unit else 1.0
+    return values * factor if factor >= 1 else values / round(1 / factor)
+
+
+def warn_of_unused_unit(table: Table, units: Sequence[str]) -> None:
+    """Warn if a file is read in its own unit, although the user has given another."""
+    file, setting = table.grid.file, meter_unit(table.settings.unit)
+    given = setting or meter_unit(table.context.options.unit)
+    if given and (others := [unit for unit in units if unit != given]):
+        problem = f"is {given}, but is not used because {file} states {others[0]}"
+        advice = "if the file is wrong, " + advise(file, f'unit = "{given}"')
+        if setting:
+            advice = "remove the setting, or the units from the cells"
+        where = "the setting unit" if setting else "--unit"
+        table.context.diagnostics.add_warning(where, problem, advice)
