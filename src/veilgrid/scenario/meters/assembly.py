@@ -138,18 +138,18 @@ def _describe_reading(by_role: Mapping[str, Sequence[Channel]]) -> dict[str, str
     return described | {"times": " and ".join(sorted(edges))}
 
 
-def warn_of_unusual_size(
-    meters: Sequence[Meter], source: str, hours: float, diagnostics: Diagnostics
-) -> None:
+def warn_of_unusual_size(meters: Sequence[Meter], hours: float, diagnostics: Diagnostics) -> None:
     """Warn of meters whose average power is far above or below a household's."""
-    unusual = []
-    for meter in meters:
-        kwh = meter.import_kwh + meter.export_kwh
-        if np.nansum(kwh) and meter.name.casefold() != SUBSTATION:
-            mean_kw = np.nanmean(kwh) / hours
-            if not POWER_MIN_KW <= mean_kw <= _HOUSEHOLD_KW_MAX:
-                unusual.append(f"{mean_kw:.3g} kW in {meter.location()}")
+    means_kw = {
+        meter.location(): np.nanmean(meter.import_kwh + meter.export_kwh) / hours
+        for meter in meters
+        if np.nansum(meter.import_kwh + meter.export_kwh) and meter.name.casefold() != SUBSTATION
+    }
+    unusual = [
+        where for where, kw in means_kw.items() if not POWER_MIN_KW <= kw <= _HOUSEHOLD_KW_MAX
+    ]
     if unusual:
-        problem = f"has an average power of {format_names(unusual)}"
+        problem = f"has an average power of {means_kw[unusual[0]]:.3g} kW"
+        problem += f"; {format_names(unusual[1:])} likewise" if unusual[1:] else ""
         advice = "check that the unit is right; a header may state its own, as in anna [Wh]"
-        diagnostics.add_warning(source, problem, advice)
+        diagnostics.add_warning(unusual[0], problem, advice)

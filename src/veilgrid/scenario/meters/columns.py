@@ -98,14 +98,16 @@ class Table:
             [self.settings.unclear(self.grid.file, where, problem, remedy, **proposal)]
         )
 
-    def survey(self, roles: Mapping[Column, str], header: Sequence[str], *, is_table: bool) -> None:
+    def survey(self, roles: Mapping[Column, str], *, is_table: bool) -> None:
         """Keep what a question shows: a cell of the night, of noon and of the evening."""
         samples = {
             column.header: [column.cells[np.argmax(column.hours == hour)] for hour in (3, 12, 19)]
             for column in roles
         }
         by_header = {column.header: role for column, role in roles.items()}
-        self.context.surveys[self.grid.file] = Survey(header, is_table, by_header, samples)
+        self.context.surveys[self.grid.file] = Survey(
+            self.grid.header, is_table, by_header, samples
+        )
 
     def check_step(self, where: str, item: str, step: float) -> None:
         """Reject a row or a reading that comes only every ``step`` minutes, such as a daily sum."""

@@ -200,7 +200,7 @@ def _assemble(
         own.errors += period.check_gaps(list(meters.values()), horizon, source)
     _raise_errors(own)
     if context.horizon is None:  # A caller that knows the period also knows the sizes to expect.
-        warn_of_unusual_size(list(meters.values()), source, horizon.hours, own)
+        warn_of_unusual_size(list(meters.values()), horizon.hours, own)
     is_zone_known = all(context.file_zones.values()) and not context.is_zone_inferred
     return MeterData(horizon=horizon, meters=meters, is_zone_known=is_zone_known, source=source)
 

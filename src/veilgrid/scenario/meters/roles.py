@@ -5,6 +5,7 @@ There, ``anna export`` is anna's feed-in, and ``Huber Export GmbH`` is a firm: a
 other words counts only if the values or another header support it.
 """
 
+import glob
 from collections.abc import Sequence
 from dataclasses import replace
 from itertools import filterfalse, permutations
@@ -12,7 +13,7 @@ from typing import NoReturn
 
 import numpy as np
 
-from veilgrid.errors import InputError
+from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.meters.columns import Table, read_titles
 from veilgrid.scenario.meters.home import Home
 from veilgrid.scenario.meters.model import DIRECTIONS, group_by
@@ -58,7 +59,7 @@ def _interpret(table: Table) -> dict[Column, Label]:
     columns, file = table.columns, table.grid.file
     names_meters = is_table_of_members(table)
     if names_meters is None:
-        table.survey(dict.fromkeys(columns, ""), table.grid.header, is_table=True)
+        table.survey(dict.fromkeys(columns, ""), is_table=True)
         headers = format_names(column.header for column in columns)
         problem = f"may be one member's export, or have a member in each of the columns {headers}"
         advice = f"if they are members, {advise(file, 'table = true')}; otherwise table = false"
@@ -83,9 +84,13 @@ def _ask_for_columns(table: Table, problem: str, remedy: str) -> NoReturn:
         role = "export" if column.label.role == "export" or column.follows_sun else "import"
         if role not in roles.values() and not column.is_idle:
             roles[column] = role
-    table.survey(roles, (), is_table=False)
-    proposal = {column.header: role for column, role in roles.items()}
-    table.ask(table.header_location, problem, remedy, **{"columns": proposal} if roles else {})
+    table.survey(roles, is_table=False)
+    file, columns = table.grid.file, {column.header: role for column, role in roles.items()}
+    error = table.settings.unclear(file, table.header_location, problem, remedy, columns=columns)
+    proposal = {"file": labels.with_any_date(glob.escape(file)), "columns": columns}
+    raise InputError(
+        [replace(error, proposal=proposal) if roles else Finding(error.where, problem)]
+    )
 
 
 def _location(table: Table, column: Column) -> str:
@@ -231,7 +236,7 @@ def home_labels(
     home = Home(columns, is_own_file=table.is_own_file, only_load=context.options.only_load)
     is_decided = not home.doubtful or (table.settings.direction and len(home.roles) == 1)
     roles = home.roles if is_decided else home.guess()
-    table.survey({c: roles.get(c, "ignore") for c in offered}, table.grid.header, is_table=False)
+    table.survey({c: roles.get(c, "ignore") for c in offered}, is_table=False)
     if not is_decided:
         proposal = {column.header: role for column, role in roles.items()}
         problem = f"has no known direction, and {format_names(proposal)} may belong to one meter"
@@ -273,7 +278,7 @@ def member_labels(table: Table, columns: Sequence[Column]) -> dict[Column, Label
             roles[column] = guess
             where, proposal = _location(table, column), {column.header: guess}
             errors.append(ask_roles(table.grid.file, where, problem, proposal, kind=Unclear))
-    table.survey(roles, table.grid.header, is_table=True)
+    table.survey(roles, is_table=True)
     if errors:
         raise InputError(errors)
     return chosen
