@@ -449,6 +449,28 @@ def test_import_beside_the_whole_generation_is_not_taken_for_import_and_export(r
         read_folder({"anna.csv": frame({"Xa": DRAWN, "Xb": SUN})})
 
 
+def test_feed_in_that_overlaps_the_import_is_told_from_generation_by_its_pauses(read_folder):
+    generator = np.random.default_rng(3)
+    sun = np.resize(SUN[:24].repeat(4), 4 * len(WEEKS)) * generator.uniform(0.1, 1, 14).repeat(96)
+    net = (generator.uniform(0.3, 1.2, len(sun)) - sun).reshape(-1, 4)
+    drawn, fed_in = ((net * sign).clip(min=0).mean(axis=1).round(3) for sign in (1, -1))
+    assert np.minimum(drawn, fed_in).any()
+    assert_energy(read_folder({"a.csv": weeks({"Xa": drawn, "Xb": fed_in})})["a"], drawn, fed_in)
+    with pytest.raises(UnclearInput):
+        read_folder({"a.csv": weeks({"Xa": drawn, "Xb": sun.reshape(-1, 4).mean(axis=1)})})
+
+
+@pytest.mark.parametrize("values", [WEEKS.hour // 12, WEEKS.hour + 0.5, 0.2 + (WEEKS.hour > 6)])
+def test_a_flag_or_a_function_of_the_time_of_day_is_no_energy(read_folder, values):
+    assert_energy(read_folder({"a.csv": weeks({"Xa": values, "Xb": HOUSEHOLD})})["a"], HOUSEHOLD)
+
+
+def test_the_proposal_for_steady_columns_beside_the_consumption_feeds_nothing_in(read_folder):
+    with pytest.raises(UnclearInput) as caught:
+        read_folder({"anna.csv": frame({"Xa": BEN - 0.3, "usage": ANNA, "Xb": CAFE})})
+    assert_energy(read_folder({"meters.toml": tried_setting(caught.value)})["anna"], ANNA)
+
+
 def test_a_series_without_a_direction_is_consumption_only_with_a_daily_rhythm(read_folder):
     river = np.interp(np.arange(len(WEEKS)), [0, 80, 150, 260, 336], [3, 2, 7, 5, 3]).round(3)
     assert read_folder({"a.csv": weeks({"kWh": HOUSEHOLD})})["a"].directions == ("net",)

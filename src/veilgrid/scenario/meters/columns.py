@@ -210,6 +210,8 @@ class Table:
             problem = "is not read because it holds totals"
             self.context.diagnostics.add_warning(grid.location(position), problem)
             self.skipped.add(position)
+            column.label = replace(label, role="ignore", has_other_unit=True)
+            self.columns.append(column)  # A question still offers it.
         elif self._holds_readings(column, filled, numbers, is_numeric=is_numeric):
             self.columns.append(column)
         else:

@@ -14,6 +14,7 @@ from veilgrid.tables.units import format_power
 
 GLITCH_KW_MIN: Final = 45.0
 """A household's connection of 3 x 63 A delivers less than this, so a charger is no glitch."""
+_POSSIBLE_KW_MAX: Final = 1e9
 _GLITCH_FACTOR: Final = 10.0
 _GLITCH_SHARE_MAX: Final = 0.002
 _READINGS_MIN: Final = 20
@@ -35,7 +36,7 @@ def find_glitches(
         return np.zeros(len(sizes), bool)
     rare = max(4, int(_GLITCH_SHARE_MAX * len(sizes)))
     usual = np.sort(sizes)[-min(rare, int(np.count_nonzero(sizes)) // 4) - 1]
-    is_glitch = np.asarray(sizes > max(GLITCH_KW_MIN, _GLITCH_FACTOR * usual))
+    is_glitch = np.asarray(sizes > np.clip(_GLITCH_FACTOR * usual, GLITCH_KW_MIN, _POSSIBLE_KW_MAX))
     if is_glitch.any():
         first, more = int(is_glitch.argmax()), format_more_rows(int(is_glitch.sum()) - 1)
         power = format_power(power_kw[first] / 1e3)

@@ -56,24 +56,30 @@ class Home:
         self.doubtful += [c for c in self.roles if self._is_unsupported_export(c)]
 
     def guess(self) -> dict[Column, str]:
-        """Return the most likely role of every column, as a proposal for the user."""
-        roles = self.roles | dict.fromkeys(self._having("battery"), "charge")
-        unsettled = [c for c in self._having(_OPEN, "") if c.label.role != "export"]
-        unsettled.sort(key=lambda c: (not c.is_signed, not c.follows_sun, np.abs(c.kwh).sum()))
-        for column in unsettled:
-            taken = {*roles.values()}
-            has_import = bool({"import", "consumption"} & taken)
-            if "import" not in taken and any(map(column.gives_way_to, self._having("export"))):
-                roles[column] = "import"
-            elif column.is_signed and "import" not in taken and "net" not in taken:
-                roles[column] = "net"
-            elif "export" not in taken and (column.may_feed_in or has_import):
-                roles[column] = "export"
-            else:
-                roles[column] = "ignore" if has_import or column.may_feed_in else "import"
-        if "net" in roles.values():
-            return {column: role if role == "net" else "ignore" for column, role in roles.items()}
-        return {column: "export" if role == _OPEN else role for column, role in roles.items()}
+        """Return the most likely role of every column, as a proposal for the user.
+
+        Each side of the grid connection gets one column, by its values, its words or its place.
+        """
+        unsettled = self._having(_OPEN, "")
+        unsettled.sort(key=lambda c: not (c.label.unit or labels.has_known_word(c.label.text)))
+        roles = self.roles | dict.fromkeys(unsettled, "ignore")
+        roles |= dict.fromkeys(self._having("battery"), "charge")
+        feeding = self._having("export") or [c for c in unsettled if c.label.role == "export"]
+        feeding = feeding or [c for c in unsettled if c.may_feed_in and not c.is_idle]
+        others = [c for c in unsettled if c not in feeding and c.label.role != "export"]
+        alternating = [c for c in others if any(map(c.gives_way_to, feeding))]
+        drawing = self._having("import") or alternating or self._having("consumption") or others
+        for drawn in drawing[:1]:
+            roles[drawn] = "net" if drawn.is_signed else roles[drawn].replace("ignore", "import")
+            if roles[drawn] == "net":
+                return dict.fromkeys(roles, "ignore") | {drawn: "net"}
+            if len(roles) > 2:
+                feeding = [c for c in feeding if c.label.role or drawn.gives_way_to(c)]
+            elif roles[drawn] == "import":
+                feeding += [
+                    c for c in others if c is not drawn and c.label.unit == drawn.label.unit
+                ]
+        return roles | dict.fromkeys(feeding[:1], "export")
 
     def _having(self, *roles: str) -> list[Column]:
         return [c for c, role in self.roles.items() if role.removesuffix(" export") in roles]

@@ -28,7 +28,7 @@ from veilgrid.scenario.series import labels
 from veilgrid.scenario.series.labels import Label
 from veilgrid.scenario.series.settings import Unclear
 from veilgrid.scenario.series.time_columns import split_words
-from veilgrid.scenario.series.times import DAY
+from veilgrid.scenario.series.times import DAY, usual_step
 from veilgrid.tables.diagnostics import format_names
 
 
@@ -200,16 +200,9 @@ def _has_marked_names(columns: Sequence[Column]) -> bool:
 
 
 def _without_strays(table: Table) -> list[Column]:
-    """Leave out an export's columns that are empty, constant, or without a unit like others."""
-    is_same_day = np.diff(table.times.clock[table.rows] // DAY) == 0
+    """Leave out an export's columns that are empty, coarse, or without a unit like others."""
     numeric = [column for column in table.columns if column.label.role != "ignore"]
-    columns = [  # The others repeat a figure of the day, such as its total, in every row.
-        c
-        for c in numeric
-        if c.label.role
-        or c.label.is_constant
-        or np.nan_to_num(np.diff(c.read()))[is_same_day].any()
-    ] or numeric
+    columns = [c for c in numeric if c.label.role or not _follows_clock(table, c)] or numeric
     stated = [column.label for column in columns if not column.label.name]
     has_units = any(column.label.unit for column in columns)
     has_units |= bool(stated) and table.unit_column() is not None
@@ -226,6 +219,22 @@ def _without_strays(table: Table) -> list[Column]:
 
     kept = set(filterfalse(is_stray, columns)) or set(columns[-1:])
     return [column for column in table.columns if column in kept or column.label.role == "ignore"]
+
+
+def _follows_clock(table: Table, column: Column) -> bool:
+    """Return whether a column repeats a figure of the day, or is a flag or a time of day.
+
+    The latter have no unit, and the same few values at each time, day after day.
+    """
+    clock, values = table.times.clock[table.rows], np.nan_to_num(column.read())
+    if column.label.is_constant:
+        return False
+    if not np.nan_to_num(np.diff(column.read()))[np.diff(clock // DAY) == 0].any():
+        return True
+    if column.label.unit or len(np.unique(values)) > 0.1 * np.count_nonzero(values):
+        return False
+    slots = np.unique([clock % DAY // usual_step(clock), values], axis=1)[0]
+    return bool(np.unique(slots, return_counts=True)[1].max() <= 2)
 
 
 def home_labels(

@@ -77,12 +77,21 @@ def _default_unit(table: Table, column: Column, values: Floats, file_unit: str) 
         problem = "states no unit and is read in kWh, because no other unit fits its values"
         warn(file, problem, UNIT_ADVICE)
     elif (sizes := np.abs(values[np.nan_to_num(values) != 0])).any():
-        is_large = np.median(sizes) > 20 and not never_falls(values)
-        is_log = (table.times.clock[table.rows] % 1 != 0).mean() > 0.5
-        guess = ("W" if is_log else "Wh") if is_large else "kWh"
+        others = [other.label.unit for other in table.columns if other.label.unit]
+        guess = others[0] if others else _guess_unit(table, sizes)
         problem = "; ".join(filter(None, ["does not state its unit", doubt]))
         table.ask(file, problem, f"{UNIT_ADVICE}, pass --unit", unit=guess)
     return options.default_unit or "kWh"
+
+
+def _guess_unit(table: Table, sizes: Floats) -> str:
+    """Return the most likely unit. Loggers write power, and watt-hours seldom have fractions."""
+    clock = table.times.clock[table.rows]
+    if never_falls(sizes):
+        return "kWh"
+    if usual_step(clock) < 5 or (clock % 1 != 0).mean() > 0.5:
+        return "W" if np.median(sizes) > 20 else "kW"
+    return "Wh" if np.median(sizes) > (500 if (sizes % 1).any() else 20) else "kWh"
 
 
 def _possible_unit(table: Table) -> tuple[str, str]:
@@ -101,7 +110,8 @@ def _is_plainly_kwh(table: Table) -> bool:
     """Return whether the values of an export can only be a consumer's kilowatt-hours.
 
     Hourly rows and registers leave only the scale open. In Wh the meter would draw less than any
-    does, and in MWh more than the limit. Unlike gas, electricity flows at all hours.
+    does, and in MWh more than the limit. Unlike gas, electricity flows at all hours, or with the
+    sun.
     """
     clock = table.times.clock[table.rows]
     order, step = np.argsort(clock, kind="stable"), usual_step(clock)
@@ -118,7 +128,8 @@ def _is_plainly_kwh(table: Table) -> bool:
     limit_kw = table.context.options.power_max_kw
     is_too_large = 1000 * power_kw.max() > (limit_kw if limit_kw < np.inf else _POWER_MAX_KW)
     is_too_small = power_kw.mean() / 1000 < POWER_MIN_KW and (power_kw % 1).any()
-    return bool(is_too_large and is_too_small and np.mean(power_kw > 0) > _BUSY_SHARE_MIN)
+    is_electric = np.mean(power_kw > 0) > _BUSY_SHARE_MIN or table.columns[0].follows_sun
+    return bool(is_too_large and is_too_small and is_electric)
 
 
 def convert(

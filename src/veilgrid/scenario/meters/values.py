@@ -93,12 +93,20 @@ class Column:
         return bool(is_peak.sum() > 2 and own[is_peak].mean() < _EXCLUSION_SHARE * own.mean())
 
     def excludes(self, fed_in: "Column") -> bool:
-        """Return whether it never flows while the other does.
+        """Return whether the other stops while it flows, which a plant's generation does not.
 
-        Import and gross generation overlap at every dawn, so the other is then no generation.
+        Generation overlaps with the import at every dawn, and goes on through every noon. Feed-in
+        either never overlaps, or pauses at noon whenever the home needs more than it generates.
         """
-        is_feeding = fed_in.kwh != 0
-        return bool(np.count_nonzero(self.kwh[is_feeding]) <= _OVERLAP_SHARE * is_feeding.sum())
+        is_feeding, sizes = fed_in.kwh != 0, np.unique(np.abs(fed_in.kwh))
+        if np.count_nonzero(self.kwh[is_feeding]) <= _OVERLAP_SHARE * is_feeding.sum():
+            return True
+        days = np.cumsum(np.abs(np.diff(self.hours, prepend=0)) > 12)
+        is_noon = (self.hours >= 10) & (self.hours < 14) & np.isin(days, days[is_feeding])
+        is_pause = is_noon & ~is_feeding & ~np.isnan(fed_in.read()) & (self.kwh != 0)
+        is_fine = np.diff(sizes).min(initial=np.inf) < _OVERLAP_SHARE * sizes[-1]
+        is_frequent = len(np.unique(days[is_pause])) > max(2, 0.1 * len(np.unique(days[is_noon])))
+        return bool(is_fine and is_frequent)
 
     def repeats(self, other: "Column") -> bool:
         """Return whether it has the energy of the other, as a column of the average power does."""
