@@ -23,6 +23,7 @@ from veilgrid.tables.reader import (
     parse_number,
     read_table,
 )
+from veilgrid.tables.units import unit_of
 
 FLEET = ("device", "capacity_kw", "failure_probability")
 
@@ -367,6 +368,13 @@ def test_related_columns_share_the_unit_that_one_of_them_states() -> None:
     )
     rows, _ = read("source,value [kWh],upper (Wh)\nA,1.5,20000\n", schema)
     assert [parse_number(rows[0][name])[0] for name in ("value", "upper")] == [1.5, 20]
+
+
+@pytest.mark.parametrize("text", ["value,upper\n1,5 kWh\n", "upper,value\n5 kWh,1\n"])
+def test_a_unit_in_a_cell_applies_to_related_columns_in_any_order(text: str) -> None:
+    schema = TableSchema(required=("value", "upper"), same_unit_columns=("value", "upper"))
+    table = read_table("table.csv", text.encode(), schema, Diagnostics())
+    assert table.units["value"] == table.units["upper"] == unit_of("kWh")
 
 
 def test_the_sheet_with_the_table_is_read_and_named_in_a_warning() -> None:

@@ -178,14 +178,11 @@ def parse_table(
     matcher: HeaderMatcher,
     diagnostics: Diagnostics,
     *,
-    header_index: int | None = None,
     track: Callable[[Sequence[NumberedRow]], Iterable[NumberedRow]] = iter,
 ) -> Table | None:
-    """Interpret the cells of a sheet; ``header_index`` is that of the header, if it is known."""
+    """Interpret the cells of a sheet; ``None`` if its header is not usable."""
     schema = matcher.schema
-    header_position = (
-        matcher.find_header_row(sheet.rows)[0] if header_index is None else header_index
-    )
+    header_position = matcher.find_header_row(sheet.rows)[0]
     line, header = sheet.rows[header_position]
     check_rows_above_header(file, sheet.rows[: header_position + 1], diagnostics)
     if len(header) > COLUMN_COUNT_MAX:

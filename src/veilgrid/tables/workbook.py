@@ -104,8 +104,10 @@ def _rows(
     width = max(map(len, rows.values()), default=0)
     for row in rows.values():
         row += [""] * (width - len(row))
+    end = max(rows, default=0) + 1
     for lines, columns in details.merged:
-        _fill_merged(rows, lines, range(columns.start, min(columns.stop, width)))
+        used_lines = range(lines.start, min(lines.stop, end))
+        _fill_merged(rows, used_lines, range(columns.start, min(columns.stop, width)))
     return [(line, rows[line][first_column:]) for line in sorted(rows)]
 
 
@@ -118,7 +120,7 @@ def _fill_merged(rows: dict[int, list[str]], lines: range, columns: range) -> No
         return
     text = rows[lines.start][columns.start]
     is_number = text.removesuffix(" %").lstrip("-").replace(".", "", 1).isdigit()
-    for line in range(lines.start, min(lines.stop, max(rows) + 1)):
+    for line in lines:
         if line in rows:
             for column in columns if is_number else columns[:1]:
                 rows[line][column] = text
