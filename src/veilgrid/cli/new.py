@@ -22,6 +22,7 @@ from veilgrid.scenario.meters.reader import read_meters
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.scenario.settings import toml_line
 from veilgrid.scenario.tariff.options import TariffOptions, name_options
+from veilgrid.scenario.tariff.table import AssumedPriceUnit
 from veilgrid.scenario.templates import TEMPLATES, render_template
 from veilgrid.tables.diagnostics import Diagnostics, suggest_name
 
@@ -187,6 +188,10 @@ def _new_community(
         scenario = Scenario.from_files(files)  # This validates the files.
     except InputError as error:
         raise InputError(name_options(error.findings)) from None
+    for remark in scenario.remarks:
+        if isinstance(remark, AssumedPriceUnit):
+            advice = 'add --price-unit, for example "ct/kWh" or "EUR/MWh"'
+            raise InputError([Finding(remark.where, "states no unit", advice)])
     diagnostics.warnings += name_options(
         remark
         for remark in scenario.remarks

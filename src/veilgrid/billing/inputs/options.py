@@ -81,7 +81,7 @@ def warn_of_incomplete_month(horizon: Horizon, file: str, diagnostics: Diagnosti
     start, end = horizon.local_time(0), horizon.local_time(horizon.interval_count)
     if end - start > timedelta(days=7) and f"{end:%d %H:%M}" != "01 00:00":
         last = horizon.local_time(horizon.interval_count - 1)
-        problem = f"is not given, and {file} ends at {end:%Y-%m-%d %H:%M}, within a month"
+        problem = f"is not given, and the end of {file} is {end:%Y-%m-%d %H:%M}, within a month"
         advice = (
             f"add the remaining readings, or confirm the period with --to {last:%Y-%m-%d}; "
             "a closed period cannot be extended"

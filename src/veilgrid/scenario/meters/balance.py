@@ -5,9 +5,10 @@ The balance is: import - export = consumption - generation + charge - discharge.
 
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import Final, NoReturn
+from typing import Final
 
 import numpy as np
+from numpy.typing import NDArray
 
 from veilgrid.errors import InputError
 from veilgrid.grid.horizon import Horizon
@@ -25,7 +26,7 @@ _STANDBY_SHARE: Final = 0.05
 _NOISE_SHARE: Final = 0.01
 _LOSS_SHARE: Final = 0.1
 """A balance may miss these shares of the consumption; the second if it may have a battery."""
-_ANOTHER_SIGN: Final = "has another sign than the rest of a column that counts one direction"
+_OTHER_DIRECTIONS: Final = 'write "import" or "net" there; --direction applies to whole files'
 
 
 class Balance:
@@ -56,15 +57,14 @@ class Balance:
             battery.ask(problem, "ignore", "add those columns, or the import and the export")
         if generation and not fed_in:
             if load and drawn:
-                fed_in = _remainder(drawn - self._net_demand(load, generation), load)
+                fed_in = _remainder(drawn - self._net_demand(load, generation), load, _LOSS_SHARE)
             elif load and battery:
                 return {"net": self._net_demand(load, generation)}
             elif not drawn and (demand := load or plain):
                 return {"net": self._without_generation(demand, generation)}
             else:
-                _ask_for_direction(
-                    generation, "is generation, of which only a part may have been fed in"
-                )
+                problem = "is generation, of which only a part may have been fed in"
+                generation.ask(problem, "export", _OTHER_DIRECTIONS)
         elif generation and fed_in and not drawn:
             if load:
                 drawn = self._drawn(load, generation, fed_in, has_battery=bool(battery))
@@ -82,7 +82,7 @@ class Balance:
         fed_in, generation = series.get("export"), series.get("generation")
         if self._options.other_files:  # Read as net demand, it would erase another file's feed-in.
             for own in filter(None, map(series.get, ("import", "consumption"))):
-                _require_positive(own)
+                _reject_signs(own, own.kwh < 0)
         is_open = any(map(self._is_net, series.values())) or {"charge", "discharge"} & {*series}
         is_open = is_open or (self._options.other_files and len(series) == 1)
         if generation and np.nansum(generation.kwh) < 0 and not is_open:
@@ -96,9 +96,7 @@ class Balance:
                 problem = f"is negative like feed-in, but the empty cells of {column} count as 0"
                 generation.ask(problem, "ignore", f"remove {column} to have it read as the feed-in")
         if fed_in:
-            is_odd = min(fed_in.kwh < 0, fed_in.kwh > 0, key=np.count_nonzero)
-            if is_odd.any():
-                fed_in.ask(_ANOTHER_SIGN, "net", "correct it", mask=is_odd)
+            _reject_signs(fed_in, min(fed_in.kwh < 0, fed_in.kwh > 0, key=np.count_nonzero))
             result["export"] = replace(fed_in, kwh=np.abs(fed_in.kwh))
         return result
 
@@ -112,7 +110,7 @@ class Balance:
             problem = "is only what remains after a community's energy has been allocated"
             drawn.warn(problem, "prefer the total consumption")
         if fed_in:
-            _require_positive(drawn)
+            _reject_signs(drawn, drawn.kwh < 0)
             return self._completed({"import": drawn, "export": fed_in})
         if drawn.channel.label.role != "import" and not (drawn.kwh < 0).any():
             self._check_like_load(drawn)
@@ -121,7 +119,7 @@ class Balance:
         if not (drawn.kwh < 0).any():
             return {"import": drawn}
         if not (drawn.kwh > 0).any():
-            _ask_for_direction(drawn, "is marked as consumption, but is never positive")
+            drawn.ask("is marked as consumption, but is never positive", "export")
         drawn.warn("has negative values, which are read as feed-in", mask=drawn.kwh < 0)
         return {"net": drawn}
 
@@ -135,12 +133,12 @@ class Balance:
         is_solar = any(faults.looks_solar(kwh, self._hours) for kwh in (series.kwh, measured))
         if days >= (3 if channel.is_table else 1) and is_solar:
             problem = "is zero at night and peaks at noon, like feed-in, but is not marked as such"
-            _ask_for_direction(series, problem)
+            series.ask(problem, "export", _OTHER_DIRECTIONS)
         if channel.label.role or channel.is_table or channel.is_named or not np.nansum(series.kwh):
             return
         if faults.lacks_daily_rhythm(measured, self._hours, self._horizon.hours):
             problem = "states no direction, and has no daily rhythm, like wind or water power"
-            _ask_for_direction(series, problem)
+            series.ask(problem, "export", _OTHER_DIRECTIONS)
         setting = series.advise(f'columns = {{ "{channel.key}" = "export" }}')
         series.warn(
             "states no direction and is read as consumption", f"if it is feed-in, {setting}"
@@ -181,7 +179,9 @@ class Balance:
 
     def _net_demand(self, load: Series, generation: Series) -> Series:
         generated = _positive(generation)
-        self._check_sign(generated)
+        problem = "has another sign at {:%Y-%m-%d %H:%M} than most of the generation"
+        remedy = "give it the same sign in all rows and files"
+        self._limit_by_day(-generated.kwh.clip(max=0), generated, problem, remedy)
         _warn_of_gaps(generated, load)
         return load - generated
 
@@ -189,33 +189,20 @@ class Balance:
         self, load: Series, generation: Series, fed_in: Series, *, has_battery: bool
     ) -> Series:
         """Return the import of a meter that has no series of its import."""
-        generated = _positive(generation)
-        limit_kwh = (_LOSS_SHARE if has_battery else _NOISE_SHARE) * np.nansum(np.abs(load.kwh))
-        excess_kwh = [
-            np.nansum((kwh - fed_in.kwh - load.kwh).clip(min=0))
-            for kwh in (generated.kwh, np.abs(generated.kwh))
-        ]
-        if min(excess_kwh) < limit_kwh:
-            self._check_sign(generated)
-        if excess_kwh[0] >= limit_kwh:
-            # More stays in the home than it consumes, so that series may be the import itself.
+        share = _LOSS_SHARE if has_battery else _NOISE_SHARE
+        own_use = _positive(generation) - fed_in
+        # If more stays in the home than it consumes, that series may be the import itself.
+        if not (has_battery or _adds_up(load - own_use, load, share)):
             first, second = (Column(own.kwh.copy, self._hours) for own in (load, fed_in))
-            if has_battery or not first.gives_way_to(second):
-                _ask_for_balance(load)
-            return load
+            if first.gives_way_to(second):
+                return load
+        drawn = self._net_demand(load, generation) - replace(fed_in, kwh=-fed_in.kwh)
         if not has_battery:
             problem = "has less generation than its meter has export on {:%Y-%m-%d}"
             remedy = f'leave lost readings empty, or declare {load.channel.key} as the "import"'
-            self._limit_by_day(fed_in.kwh - generated.kwh, generated, problem, remedy)
-        _warn_of_gaps(generated, load)
+            self._limit_by_day(-own_use.kwh, _positive(generation), problem, remedy)
         _warn_of_gaps(fed_in, load)
-        balance = load - (generated - fed_in)
-        return replace(balance, kwh=balance.kwh.clip(min=0))
-
-    def _check_sign(self, generated: Series) -> None:
-        problem = "has another sign at {:%Y-%m-%d %H:%M} than most of the generation"
-        remedy = "give it the same sign in all rows and files"
-        self._limit_by_day(-generated.kwh.clip(max=0), generated, problem, remedy)
+        return _remainder(drawn, load, share)
 
     def _limit_by_day(self, excess: Floats, generated: Series, problem: str, remedy: str) -> None:
         """Reject the first day whose excess is more than an inverter's standby consumption."""
@@ -238,10 +225,15 @@ def _with_battery(load: Series, series: Mapping[str, Series]) -> Series:
     return load
 
 
-def _remainder(balance: Series, load: Series) -> Series:
-    """Return what a balance leaves for the export, which cannot be negative."""
-    if -np.nansum(balance.kwh.clip(max=0)) > _LOSS_SHARE * np.nansum(np.abs(load.kwh)):
-        _ask_for_balance(load)
+def _adds_up(remainder: Series, load: Series, share: float) -> bool:
+    return bool(-np.nansum(remainder.kwh.clip(max=0)) < share * np.nansum(np.abs(load.kwh)))
+
+
+def _remainder(balance: Series, load: Series, share: float) -> Series:
+    """Return what a balance leaves for the import or the export, which cannot be negative."""
+    if (balance.kwh < 0).any() and not _adds_up(balance, load, share):
+        problem = "does not add up with the generation and the other columns of its meter"
+        load.ask(problem, "import", "add the columns of any battery")
     return replace(balance, kwh=balance.kwh.clip(min=0))
 
 
@@ -250,9 +242,10 @@ def _positive(generation: Series) -> Series:
     return replace(generation, kwh=generation.kwh * (-1 if np.nansum(generation.kwh) < 0 else 1))
 
 
-def _require_positive(series: Series) -> None:
-    if (series.kwh < 0).any():
-        series.ask(_ANOTHER_SIGN, "net", "correct it", mask=series.kwh < 0)
+def _reject_signs(series: Series, is_odd: NDArray[np.bool_]) -> None:
+    if is_odd.any():
+        problem = "has another sign than the rest of a column that counts one direction"
+        series.ask(problem, "net", "correct it", mask=is_odd)
 
 
 def _warn_of_gaps(series: Series, load: Series) -> None:
@@ -261,15 +254,3 @@ def _warn_of_gaps(series: Series, load: Series) -> None:
     setting = series.advise('missing = "zero"')
     advice = f"if empty cells mean 0, {setting}; remove a column that is not measured"
     series.warn(problem, advice, np.isnan(series.kwh) & ~np.isnan(load.kwh))
-
-
-def _ask_for_balance(load: Series) -> NoReturn:
-    problem = "does not add up with the generation and the other columns of its meter"
-    load.ask(problem, "import", "add the columns of any battery")
-
-
-def _ask_for_direction(series: Series, problem: str) -> NoReturn:
-    otherwise = 'write "import" or "net" there'
-    if not series.channel.is_table and series.channel.label.role in ("", "generation"):
-        otherwise += "; --direction applies to all such files"
-    series.ask(problem, "export", otherwise)

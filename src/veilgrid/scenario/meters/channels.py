@@ -152,10 +152,7 @@ class TableReader:
         sizes = np.full(len(grid.rows), -1.0)
         for numbers in parsed:
             sizes = np.fmax(sizes, np.abs(numbers.values))
-        width = len(grid.header)
-        needed = 1 + table.columns[-1].position if table.names_meters else 0
-        cut = [(row, grid.rows[row][1]) for row in grid.ragged]
-        ragged = [row for row, cells in cut if any(cells[width:]) or len(cells) < needed]
+        ragged = grid.misfits(1 + table.columns[-1].position if table.names_meters else 0)
         read = []
         for column, numbers in zip(table.columns, parsed, strict=True):
             unit = units.column_unit(table, column, numbers, file_unit)
@@ -185,7 +182,7 @@ class TableReader:
     def _apply_status(self, column: Column, values: Floats) -> Floats:
         """Return the values that the columns of statuses leave, and note the estimated ones."""
         table, grid = self._table, self._grid
-        flags = [other for other in table.texts if labels.QUALITY.search(table.words(other))]
+        flags = list(filter(table.is_status, table.texts))
         if len(table.columns) > 1 and (len(flags) > 1 or grid.labels):
             flags = [other for other in flags if other == column.position + 1]
         is_estimated, is_zero, is_invalid = np.zeros((3, len(values)), bool)

@@ -121,6 +121,13 @@ class Table:
         """Return the words of a header in lower case."""
         return split_words(self.grid.header[position])
 
+    def is_status(self, position: int) -> bool:
+        """Return whether a column of texts says how good the readings are."""
+        cells = {text.casefold() for text in self.texts[position][:3]}
+        return bool(
+            labels.QUALITY.search(self.words(position)) or cells & {"estimate", "estimated"}
+        )
+
     def has_cell(self, position: int, texts: Iterable[str]) -> NDArray[np.bool_]:
         """Mark the rows that have one of some texts in a column."""
         return np.fromiter(map({*texts}.__contains__, self.grid.columns[position]), bool)
@@ -146,7 +153,7 @@ class Table:
         if texts is None or not header:
             has_numbers = any(map(_NUMBER.match, self.grid.columns[position]))
             return has_numbers or bool(self.names_meters and header)
-        if labels.QUALITY.search(self.words(position)) or any(map(labels.meter_unit, texts[:9])):
+        if self.is_status(position) or any(map(labels.meter_unit, texts[:9])):
             return False
         is_note = self.names_meters and not self.is_long
         return bool(texts) and (is_note or any(map(_FRACTION.fullmatch, texts)))

@@ -75,13 +75,12 @@ def resample(channel: Channel, horizon: Horizon, diagnostics: Diagnostics) -> Se
     quality = (overlap.minutes @ (is_long | channel.is_estimated[rows]) > 0).astype(np.uint8)
     quality[~overlap.covers(is_known)] = Quality.MISSING
     if is_long.any():
-        first = int(is_long.argmax())
-        where = channel.location(int(channel.lines[rows[first]]))
+        first, more = int(is_long.argmax()), format_more_rows(int(is_long.sum()) - 1)
         problem = (
-            f"covers {lengths[first]:g} minutes, so its energy is spread evenly over "
-            f"intervals of {step} minutes{format_more_rows(int(is_long.sum()) - 1)}"
+            f"covers {lengths[first]:g} minutes, so its energy is spread evenly over intervals"
         )
-        diagnostics.add_warning(where, problem)
+        where = channel.location(int(channel.lines[rows[first]]))
+        diagnostics.add_warning(where, f"{problem} of {step} minutes{more}")
     return Series(channel, energy, quality, overlap.first_lines(channel.lines[rows]), diagnostics)
 
 

@@ -53,7 +53,8 @@ class Home:
         if len(self.roles) == 1 or is_one_series:
             self._assign(self._having(_OPEN), "")
         self.doubtful = self._having(_OPEN, "battery")
-        self.doubtful += [c for c in self.roles if self._is_unsupported_export(c)]
+        worded = filter(_is_worded, self._having("export"))
+        self.doubtful += [c for c in worded if not c.supports_export(self._having("import"))]
 
     def guess(self) -> dict[Column, str]:
         """Return the most likely role of every column, as a proposal for the user.
@@ -141,11 +142,10 @@ class Home:
         if len(self.roles) == 2 and self._having("export") and feeding[0].is_idle:
             self._assign([c for c in self._having(_OPEN) if not c.may_feed_in], "import")
         pairs = find_grid_pairs(drawing, feeding, self._balances)
-        # Beside a stated import, generation looks the same as an export.
+        # Beside a stated import, generation looks like an export, unless their net is given.
+        nets = [{*b} for b in self._balances if len(b) == 3 and any(c.is_signed for c in b)]
         pairs = [
-            (drawn, fed_in)
-            for drawn, fed_in in pairs
-            if self.roles[fed_in] != "generation" or self._is_difference(drawn, fed_in)
+            p for p in pairs if self.roles[p[1]] != "generation" or any({*p} < b for b in nets)
         ]
         if len(pairs) != 1:
             return
@@ -162,13 +162,6 @@ class Home:
         if is_alone and (is_stated or (is_proved and {*self._having(_OPEN)} <= explained)):
             self._assign(pair[:1], "import")
             self._assign(pair[1:], "export")
-
-    def _is_difference(self, drawn: Column, fed_in: Column) -> bool:
-        """Return whether a signed column is the first minus the second, and so the net demand."""
-        return any(
-            {drawn, fed_in} < signs.keys() and len(signs) == 3 and any(c.is_signed for c in signs)
-            for signs in self._balances
-        )
 
     def _find_net_column(self) -> None:
         """Recognise the grid's column as the one that completes the balance of the home."""
@@ -237,14 +230,6 @@ class Home:
         # What goes into a battery comes out again; otherwise a column is missing or misread.
         if abs(stored) > 0.6 * sum(np.abs(column.kwh).sum() for column in battery):
             self._assign([c for c in battery if not c.label.is_declared], "battery")
-
-    def _is_unsupported_export(self, column: Column) -> bool:
-        """Return whether only a word among unknown ones says that a steady flow is fed in."""
-        if self.roles[column] != "export" or not _is_worded(column) or column.may_feed_in:
-            return False
-        if labels.is_marked(column.label.text) or column.label.identifier:
-            return False
-        return not any(other.gives_way_to(column) for other in self._having("import"))
 
 
 def _is_worded(column: Column) -> bool:

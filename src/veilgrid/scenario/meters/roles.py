@@ -272,11 +272,15 @@ def member_labels(table: Table, columns: Sequence[Column]) -> dict[Column, Label
         siblings = [c for c in by_name[column.label.name] if c is not column and c.label.name]
         label = _member_label(table, column, siblings)
         problem = "may be a member, or hold something other than energy"
-        if label.is_declared or table.context.listed(label.text):
+        is_paired = siblings and not labels.has_role_inside(label.text)
+        is_feed_in = label.role == "export" or (
+            label.role == "generation" and label.name != label.text
+        )
+        if label.is_declared or table.context.listed(label.name) or is_paired:
             guess = ""
         elif label.role == "ignore":
             guess = "" if has_list else _guess_other_quantity(column, columns)
-        elif _lacks_support(table, column, label, siblings):
+        elif is_feed_in and not column.supports_export(siblings):
             problem = "has a word for feed-in, but its values are like those of a consumer"
             guess = "net"
         else:
@@ -305,26 +309,11 @@ def _member_label(table: Table, column: Column, siblings: Sequence[Column]) -> L
         return replace(label, role="export") if is_plant and column.follows_sun else label
     if not label.name or (label.name.isdigit() and label.role and not siblings):
         return whole
-    if not role or siblings or _is_marked(table, label) or not labels.has_role_inside(label.text):
+    is_stated = label.identifier or table.context.listed(label.name) or siblings
+    if is_stated or not labels.has_role_inside(label.text):
         return label
     is_name = role in ("import", "consumption") or column.is_negative or column.is_signed
     return replace(whole, role="", part="") if is_name else label
-
-
-def _is_marked(table: Table, label: Label) -> bool:
-    return bool(
-        label.identifier or table.context.listed(label.name) or labels.is_marked(label.text)
-    )
-
-
-def _lacks_support(table: Table, column: Column, label: Label, siblings: Sequence[Column]) -> bool:
-    """Return whether nothing but a capitalised or bare word says that a column is fed in."""
-    if label.name == label.text and not label.identifier:
-        return label.role == "export" and not column.may_feed_in
-    if label.role not in ("export", "generation") or _is_marked(table, label):
-        return False
-    is_paired = bool(siblings) and not labels.has_role_inside(label.text)
-    return not (is_paired or column.may_feed_in or any(s.gives_way_to(column) for s in siblings))
 
 
 def _guess_other_quantity(column: Column, columns: Sequence[Column]) -> str:

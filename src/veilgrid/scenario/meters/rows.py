@@ -31,7 +31,7 @@ _COMMODITIES: Final = re.compile(r"gas|water|wasser|m[3³]|k?varh?|kvah?", re.IG
 def split_rows(table: Table) -> list[Group]:
     """Split the rows by the column that names their meter, and by the one that names their role."""
     rows, texts, words = _electricity_rows(table), table.texts, table.words
-    others = [p for p in texts if texts[p] and not labels.QUALITY.search(words(p))]
+    others = [p for p in texts if texts[p] and not table.is_status(p)]
     registers = [position for position in others if _names_roles(table, position)]
     register = max(registers, key=lambda p: len({*map(labels.role_of, texts[p])}), default=None)
     others = [position for position in others if position != register]

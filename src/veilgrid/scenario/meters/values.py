@@ -9,6 +9,7 @@ from typing import Final
 import numpy as np
 
 from veilgrid.grid.network import Floats, Integers
+from veilgrid.scenario.series import labels
 from veilgrid.scenario.series.labels import Label
 
 BALANCE_COLUMNS_MAX: Final = 9
@@ -83,6 +84,11 @@ class Column:
     def may_feed_in(self) -> bool:
         """Whether its numbers support a word for feed-in or generation."""
         return self.is_idle or self.is_negative or self.follows_sun
+
+    def supports_export(self, drawing: Sequence["Column"]) -> bool:
+        """Return whether a word for feed-in among unknown ones is a direction, and not a name."""
+        is_marked = self.label.name and (self.label.identifier or labels.is_marked(self.label.text))
+        return bool(is_marked or self.may_feed_in or any(c.gives_way_to(self) for c in drawing))
 
     def gives_way_to(self, fed_in: "Column") -> bool:
         """Return whether it vanishes while the other peaks, as an import does beside its export."""
