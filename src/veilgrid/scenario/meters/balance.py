@@ -83,8 +83,10 @@ class Balance:
         if self._options.other_files:  # Read as net demand, it would erase another file's feed-in.
             for own in filter(None, map(series.get, ("import", "consumption"))):
                 _reject_signs(own, own.kwh < 0)
-        is_open = any(map(self._is_net, series.values())) or {"charge", "discharge"} & {*series}
-        is_open = is_open or (self._options.other_files and len(series) == 1)
+        is_open = any(map(self._is_net, series.values())) or bool(
+            {"charge", "discharge"} & {*series}
+        )
+        is_open |= bool(self._options.other_files) and len(series) == 1
         if generation and np.nansum(generation.kwh) < 0 and not is_open:
             if not fed_in or np.isnan(fed_in.kwh).all():
                 generation.warn(

@@ -101,8 +101,8 @@ class Table:
     def survey(self, roles: Mapping[Column, str], *, is_table: bool) -> None:
         """Keep what a question shows: a cell of the night, of noon and of the evening."""
         samples = {
-            column.header: [column.cells[np.argmax(column.hours == hour)] for hour in (3, 12, 19)]
-            for column in roles
+            c.header: [c.cells[int(np.argmax(c.hours == hour))] for hour in (3, 12, 19)]
+            for c in roles
         }
         by_header = {column.header: role for column, role in roles.items()}
         self.context.surveys[self.grid.file] = Survey(

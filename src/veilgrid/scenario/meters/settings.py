@@ -94,6 +94,7 @@ def ask_roles(
     problem: str,
     roles: Mapping[str, str],
     otherwise: str = 'write "import", "export", "net" or "ignore" there',
+    *,
     kind: type[Unclear] = UnclearFlow,
 ) -> Unclear:
     """Return the question about some columns, with their most likely roles."""
