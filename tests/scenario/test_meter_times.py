@@ -44,9 +44,36 @@ def test_the_last_minute_of_an_hour_marks_its_end(form):
     assert_read(export(hours("2026-06-01", 2)[5:40].strftime(form)), "2026-06-01T05:00:00+02:00")
 
 
-@pytest.mark.parametrize("form", ["%d juin %Y %R", "%d-giu-%y %R", "Mon, Jun %dst, %Y %I %p"])
-def test_months_may_have_names(form):
-    assert_read(export(hours("2026-06-01", 1).strftime(form)), "2026-06-01T00:00:00+02:00")
+NOTATIONS = {
+    "time": [
+        *("%d juin %Y %R", "%d-giu-%y %R", "Mon, Jun %dst, %Y %I %p", "%a %b %d %T %Y", "%Y%m%d%H"),
+        *("%d. %m. %Y klo %H.%M", "%Y.%m.%d. %R", "%d/%m/%Y - %R", "%R %d/%m/%Y", "%y-%m-%d %R"),
+    ],
+    "date;time": ["%F;%H", "%F;1899-12-30 %T"],
+    "year;month;day;time": ["%Y;%b;%d;%R"],
+}
+
+
+@pytest.mark.parametrize(
+    ("header", "form"), [(header, form) for header, own in NOTATIONS.items() for form in own]
+)
+def test_times_may_have_many_notations(header, form):
+    frame = export(hours("2026-06-12", 3).strftime(form))
+    text = frame.to_csv(index=False, sep=";", header=False).replace('"', "")
+    assert_read(frame, "2026-06-12T00:00:00+02:00", f"{header};import [kWh]\n{text}")
+
+
+@pytest.mark.parametrize("form", ["{0:%d.%m.%Y %R}-{1:%R}", "{0:%FT%R%z}/{1:%FT%R%z}"])
+def test_the_end_of_a_range_is_no_offset(form):
+    times = hours("2026-06-01", 2).tz_localize(ZONE)
+    frame = export(list(map(form.format, times, times[1:])))
+    assert_read(frame, "2026-06-01T00:00:00+02:00")
+
+
+def test_a_date_may_stand_only_in_the_first_row_of_its_day():
+    times = hours("2026-06-01", 2)
+    frame = export(times.strftime("%R"), date=times.strftime("%F").where(times.hour == 0, ""))
+    assert_read(frame, "2026-06-01T00:00:00+02:00")
 
 
 def test_a_second_clock_may_begin_with_a_short_year():

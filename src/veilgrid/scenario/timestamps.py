@@ -8,11 +8,11 @@ from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.tariff.calendar import MONTHS
 
 _DAY_NUMBER: Final = r"(?P<day>\d\d?)"
-_MONTH_NAME: Final = r"(?P<month>[^\W\d]{3,9})\.?"
+_MONTH_NAME: Final = r"(?P<month>[^\W\d]{3,10})\.?"
 _DATES: Final = (
-    rf"(?P<year>\d{{4}})([-/.])(?P<month>\d\d?)\2{_DAY_NUMBER}",
+    rf"(?P<year>\d{{4}})[-/.年] ?(?P<month>\d\d?|[^\W\d]{{3}})[-/.月] ?{_DAY_NUMBER}日?",
     r"(?P<year>\d{4})(?P<month>\d\d)(?P<day>\d\d)",
-    rf"{_DAY_NUMBER}(?P<mark>[-/.])(?P<month>\d\d?)(?P=mark)(?P<year>\d{{4}}|\d\d)",
+    rf"{_DAY_NUMBER}(?P<mark>[-/]|\. ?)(?P<month>\d\d?)(?P=mark)(?P<year>\d{{4}}|\d\d)",
     rf"{_DAY_NUMBER}(?:\.|st|nd|rd|th)?[ /-]*{_MONTH_NAME}[ ,/-]*(?P<year>\d{{4}}|\d\d)",
     rf"{_MONTH_NAME} {_DAY_NUMBER}(?:st|nd|rd|th)?,? (?P<year>\d{{4}})",
 )
@@ -27,23 +27,29 @@ ZONE_HOURS: Final = {
     **{"ZULU": 0, "AWST": 8, "JST": 9},
 }
 """The hours by which the abbreviations of time zones are ahead of UTC."""
-_OFFSET: Final = rf"(?:[A-Z]{{3,4}}(?=[+-]))?(?P<zone>{'|'.join(ZONE_HOURS)}|[+-]\d\d(?::?\d\d)?)"
+_OFFSET: Final = (
+    rf"(?:[A-Z]{{3,4}}(?=[+-]))?(?P<zone>{'|'.join(ZONE_HOURS)}|[+-](?:\d\d(?::?\d\d)?|\d))"
+)
 _TIME: Final = rf"{_CLOCK}(?:\s*\(?{_OFFSET}\)?)?"
 _WEEKDAY: Final = r"(?:[^\W\d]{2,}\.?,?\s+)?"
-_SEPARATOR: Final = r"(?:\s*[T,:_\s]\s*|(?<=\d{8})(?=\d{4}))"
-_FORMS: Final = (
-    *(re.compile(f"{_WEEKDAY}{form}(?:{_SEPARATOR}{_TIME})?", re.IGNORECASE) for form in _DATES),
-    re.compile(rf"(?=.*:|\d\d?\s*(?:h|Uhr|[ap]\.?m\.?)$){_TIME}", re.IGNORECASE),
+_SEPARATOR: Final = r"(?:\s*[T,:_\s]\s*|\.\s+|\s(?:-|at|à|um|klo?\.?)\s|(?<=\d{8})(?=\d\d))"
+_PATTERNS: Final = (
+    rf"(?:1899-12-3[01][ T]|1900-01-01[ T])?(?=\d\d?(?::|\s*(?:h|Uhr|[ap]\.?m\.?)$)){_TIME}",
+    *(f"{_WEEKDAY}{form}(?:{_SEPARATOR}{_TIME})?" for form in _DATES),
+    *(rf"(?=\d\d?:){_TIME},?\s+{form}" for form in _DATES),
+    rf"{_WEEKDAY}{_MONTH_NAME} +{_DAY_NUMBER} {_TIME} (?P<year>\d{{4}})",
 )
-"""A date with or without a time, or a time of day that cannot be an ordinary number."""
+"""A time of day, which a spreadsheet may put on its day zero, and dates with or without one."""
+_FORMS: Final = [re.compile(pattern, re.IGNORECASE) for pattern in _PATTERNS]
 _RANGE: Final = re.compile(
-    r"(?P<long>.+?)\s+(?:-|–|—|bis|to|until)\s+\S.*|(?P<short>\d\d?:\d\d)\s*[-–]\s*\d\d?:\d\d"
+    r"(?![^:\s]+ - \d\d?:)(.+?)\s+(?:-|–|—|bis|to|until)\s+\S.*"
+    r"|((?:\d+\.\d+\.\d+ )?\d\d?:\d\d)\s*[-–]\s*\d\d?:\d\d|(\S+T\S+)/\d{4}\S+"
 )
 _ZONE_NAME: Final = re.compile(r"(?<=[+-]\d{4}) (\([^()]*\)|[A-Z]{3,4})$|\[\w+/\w+\]$")
 """The name that JavaScript, Go and Java write after an offset."""
 _SERIAL_DATE: Final = re.compile(r"[34]\d{4}([.,]\d+)?")
 """Spreadsheet serial dates of the years 1982 to 2036."""
-_UNIX_TIME: Final = re.compile(r"1\d{9}(\d{3}|\d{9}|\.\d+)?")
+UNIX_TIME: Final = re.compile(r"1\d{9}((\d{3}){1,3}|\.\d+)?")
 _DAY: Final = timedelta(days=1)
 
 
@@ -81,13 +87,13 @@ def parse_time(text: str, day: date) -> tuple[datetime | None, datetime | None]:
     start. A time without an offset is local time, and one without a date falls on ``day``.
     """
     if span := _RANGE.fullmatch(text):
-        text = span["long"] or span["short"]
-    text = _ZONE_NAME.sub("", text)
+        text = span[1] or span[2] or span[3]
+    text = _ZONE_NAME.sub("", text).strip("'[]")
     if _SERIAL_DATE.fullmatch(text):
         minutes = round(float(text.replace(",", ".")) * 1440.0)
         moment = datetime(1899, 12, 30) + timedelta(minutes=minutes)  # noqa: DTZ001
         return moment, moment
-    if _UNIX_TIME.fullmatch(text):
+    if UNIX_TIME.fullmatch(text):
         moment = datetime.fromtimestamp(int(text[:10]), UTC)
         return moment, moment
     match = next(filter(None, (form.fullmatch(text) for form in _FORMS)), None)

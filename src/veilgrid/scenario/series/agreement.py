@@ -1,7 +1,5 @@
 """Compare the times of a table with its other columns that state when a row applies."""
 
-import re
-
 import numpy as np
 
 from veilgrid.errors import InputError
@@ -14,7 +12,6 @@ from veilgrid.scenario.series.times import DAY, localise, parse_cells, usual_ste
 
 _ZONE_MINUTES_MAX = 15 * 60
 _AGREEING_SHARE_MIN = 0.95
-_SHORT_DATE = re.compile(r"\d\d[-/.]\d\d[-/.]\d\d\b")
 
 
 def reconcile_times(
@@ -62,8 +59,7 @@ def _leads(grid: Grid, position: int, times: RowTimes) -> tuple[Floats, bool]:
 
     The second result is false if only one of the two is related to UTC, so that a zone may differ.
     """
-    cells = grid.columns[position]
-    day_first, month_first, offsets = parse_cells(cells)
+    day_first, month_first, offsets = parse_cells(grid.columns[position])
     walls = min(
         day_first, month_first, key=lambda w: np.nan_to_num(abs(w - times.clock), nan=1e9).sum()
     )
@@ -72,9 +68,7 @@ def _leads(grid: Grid, position: int, times: RowTimes) -> tuple[Floats, bool]:
     if len(advances) < 2 or advances.mean() < 0.5:  # It dates a download or a billing period.
         return np.zeros(0), False
     leads, offsets = walls[rows] - times.clock[rows], offsets[rows]
-    # A date such as 21-03-20 may begin with its year. Then only its time of day can be compared.
-    is_misdated = np.median(np.abs(leads)) > 27 * DAY and _SHORT_DATE.match(cells[rows[0]])
-    if is_misdated or walls[rows].max() <= DAY:
+    if walls[rows].max() <= DAY:
         leads = (leads + DAY / 2) % DAY - DAY / 2
     if zone := parse_zone(grid.header[position]):
         own = times.clock[rows] + leads

@@ -58,7 +58,9 @@ _DEFAULT_STEP: Final = 15.0
 _UNKNOWN_ZONE: Final = re.compile(r"[(\[]\s*([A-Z]{1,3}[SD]T)\s*[)\]]")
 _ZONE_TITLE: Final = re.compile(r"time.?zone|zeitzone|tijdzone|\btz\b|\btimes?\b|zeit", re.I)
 _END_OF_DAY: Final = re.compile(r"(^|[ T])24:00")
-_RANGE: Final = re.compile(r"\d\d:\d\d(:\d\d)? ?(-|–|to|bis) ?\d.*\d:\d\d|:\d\d[-–]\d\d?:\d\d-")
+_RANGE: Final = re.compile(
+    r"\d\d:\d\d(:\d\d)? ?(-|–|to|bis) ?\d.*\d:\d\d|T\S+/\d|:\d\d[-–]\d\d?:\d\d-"
+)
 
 
 class TimeForm(Enum):
@@ -246,6 +248,9 @@ class RowTimes:
             return np.asarray(walls + 0 * numbers)
         if self._date is not None:
             days = self._parse(self._date, period)[0] // DAY * DAY
+            # An empty cell repeats the date above it.
+            is_filled = np.array(list(map(bool, self._grid.columns[self._date])))
+            days = days[np.maximum.accumulate(np.arange(len(days)) * is_filled)]
             return np.asarray(np.where(walls <= DAY, days + walls, walls))
         if np.nanmax(walls, initial=-1.0) > DAY or np.isnan(walls).all():
             return np.where(walls > DAY, walls, np.nan)

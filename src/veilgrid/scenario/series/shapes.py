@@ -19,6 +19,7 @@ from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.series.labels import Label, meter_unit, parse_label, series_unit, unit_within
 from veilgrid.scenario.series.layouts import UNSUPPORTED, Layout, find_layout
 from veilgrid.scenario.series.time_columns import TIME_ALIASES, TIME_COLUMNS, is_time
+from veilgrid.scenario.timestamps import is_time_of_day
 from veilgrid.tables.cells import HEADER_SEARCH_ROWS, NumberedRow, Sheet, decompress
 from veilgrid.tables.diagnostics import (
     Diagnostics,
@@ -365,7 +366,7 @@ def _join_time_parts(grid: Grid) -> Grid:
     parts = [
         i for form in _DATE_PARTS for i, cell in enumerate(grid.header) if form.fullmatch(cell)
     ]
-    if len(parts) == 3 and not any(map(is_time, first)):
+    if len(parts) == 3 and all(is_time_of_day(cell) for cell in first if is_time(cell)):
         grid = join(grid, parts, "date", "{}-{}-{}")
     for index, (hour, minute) in enumerate(pairwise(map(fold_name, grid.header))):
         is_pair = hour in ("hr", *TIME_ALIASES["interval"]) and re.fullmatch(r"min(ut\w*)?", minute)

@@ -9,7 +9,7 @@ from typing import Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from veilgrid.grid.horizon import Horizon
-from veilgrid.scenario.timestamps import ZONE_HOURS, is_time_of_day, parse_time
+from veilgrid.scenario.timestamps import UNIX_TIME, ZONE_HOURS, is_time_of_day, parse_time
 from veilgrid.tables.encoding import fold_name
 
 TIME_COLUMNS: Final[tuple[str, ...]] = ("interval", "date", "time", "end")
@@ -35,9 +35,13 @@ _ROLE_OF: Final = {
 NUMBERED_ROW_MINUTES: Final = (1, 5, 10, 15, 20, 30, 60)
 """Lengths that numbered rows may have; rows with times may have any length."""
 _START: Final = re.compile(
-    r"\b(start\w*|begin\w*|from|von|van|od|anfang|ab|d[ée]but|mtu|alku\w*)\b"
+    r"\b(start\w*|begin\w*|from|von|van|od|anfang|ab|d[ée]but|mtu|alku\w*|fra|från|desde|in[ií][cz]io)\b"
 )
-_END: Final = re.compile(r"\b(end|ends|ending|endtime|ende|eind\w*|to|until|till|bis|tot|do|fin)\b")
+_END: Final = re.compile(
+    r"\b(end(s|ing|e|time|date|zeit\w*|datum)?|(period|interval)\w*ende?|eind\w*|to|until|till?|bis|"
+    r"tot|do|fine?|fim|hasta|slut\w*|loppu\w*|koni?ec)\b"
+)
+_DIGITS: Final = re.compile(rf"{UNIX_TIME.pattern}|20\d\d[01]\d[0-3]\d(\d\d){{0,3}}")
 _METADATA_TIME: Final = re.compile(r"creat|updat|issu|publish|modif|fetch|retriev|intraday")
 _DURATION: Final = re.compile(r"PT(\d+[HMS])+")
 _DATE_ONLY: Final = re.compile(r"[^:]*|.*[T ]00:00(:00(\.0+)?)?Z?|.* 12:00 ?AM")
@@ -93,7 +97,7 @@ def split_words(label: str) -> str:
 def is_time(text: str) -> bool:
     """Return whether a cell is a date or a time, and could not be an ordinary number."""
     is_number = re.fullmatch(r"[\d.,]+", text) and text.count(".") < 2
-    if is_number and not re.fullmatch(r"1\d{9}(\d{3})?|20\d\d[01]\d[0-3]\d(\d{4})?", text):
+    if is_number and not _DIGITS.fullmatch(text):
         return False
     return parse_time(text, date(2000, 1, 1)) != (None, None)
 
@@ -143,9 +147,9 @@ def _detect_role(label: str, cells: Sequence[str], *, is_first: bool) -> str:
         return ""  # It is a meter's, whatever its name is.
     if label in ("interval", "end") or 2 * sum(map(is_time, cells)) <= len(cells):
         return role_by_name if cells or label in TIME_COLUMNS or is_first else ""
-    is_numeric = all(cell.isdigit() for cell in cells)
+    is_numeric = all(cell.replace(".", "", 1).isdigit() for cell in cells)
     # The number of a meter may look like a Unix time, but does not advance.
-    is_code = is_numeric and len(cells[0]) in (10, 13) and 4 * len({*cells}) <= len(cells)
+    is_code = is_numeric and len(cells[0]) > 8 and 4 * len({*cells}) <= len(cells)
     is_named = role_by_name or re.search("time|date|unix|epoch|start|end", words)
     if is_numeric and not is_named and (is_code or not is_first):
         return ""
@@ -182,7 +186,7 @@ def _choose_columns(
     chosen = {roles[position]: position for position in sorted(roles, key=rank)[::-1]}
     main = chosen.get("time", chosen.get("end"))
     if main is not None:
-        if main not in clocks:
+        if main not in clocks and any(map(is_time, firsts[main])):
             chosen.pop("date", None)
         elif times:
             chosen.pop("end", None)

@@ -26,6 +26,7 @@ DAY: Final = 1440.0
 _EPOCH: Final = datetime(1970, 1, 1)  # noqa: DTZ001 - the origin of wall times
 _MINUTE: Final = timedelta(minutes=1)
 _YEARS: Final = range(1970, 2200)
+_SHORT_DATE: Final = re.compile(r"\d\d[-/.]\d\d[-/.]\d\d\b")
 TIME_ADVICE: Final = "write it as 2026-06-01T00:15+02:00"
 
 
@@ -73,9 +74,15 @@ def _parse_cell(text: str) -> bytes:
 def parse_cells(cells: Sequence[str]) -> Floats:
     """Return three rows: the wall times with the day first and with the month first, and offsets.
 
-    A time without a date falls on the first day of 1970. What a cell lacks is NaN.
+    A time without a date falls on the first day of 1970. What a cell lacks is NaN. Dates such as
+    21-03-20 begin with the year if only then one day follows the other.
     """
-    return np.frombuffer(b"".join(map(_parse_cell, cells))).reshape(-1, 3).T.copy()
+    parsed = np.frombuffer(b"".join(map(_parse_cell, cells))).reshape(-1, 3).T.copy()
+    if len(cells) > 24 and _SHORT_DATE.match(cells[0]):
+        year_first = parse_cells([f"20{cell}" for cell in cells])
+        leaps = [np.sum(~(np.abs(np.diff(own)) <= DAY)) for own in (year_first[0], *parsed[:2])]
+        return year_first if 2 * leaps[0] < min(leaps[1:]) else parsed
+    return parsed
 
 
 def wall_time(moment: datetime) -> float:
@@ -226,8 +233,11 @@ def undo_swapped_dates(walls: Floats) -> Floats | None:
 
 
 def period_numbers(cells: Sequence[str]) -> Floats:
-    """Return the numbers of hours or intervals, such as ``7`` or ``H7``; NaN for other cells."""
-    matches = {cell: re.fullmatch(r"(?:[^\W\d]+ ?)?(\d{1,6})(?:\.0)?", cell) for cell in set(cells)}
+    """Return the numbers of hours or intervals, such as ``7``, ``H7`` or ``7-8``, or else NaN."""
+    matches = {
+        cell: re.fullmatch(r"(?:[^\W\d]+ ?)?(\d{1,6})(?:\.0| ?[-–] ?\d\d?h?)?", cell)
+        for cell in set(cells)
+    }
     numbers = {cell: float(match[1]) if match else np.nan for cell, match in matches.items()}
     return np.array([numbers[cell] for cell in cells])
 
