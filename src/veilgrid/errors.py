@@ -58,12 +58,6 @@ class RowsOutsideHorizon(Finding):
     __slots__ = ()
 
 
-class ClockChange(Finding):
-    """A warning that a day keeps its number of intervals although the clocks change."""
-
-    __slots__ = ()
-
-
 class CarriedEnergy(Finding):
     """A warning that devices begin with other stored energy than their table states."""
 

@@ -6,9 +6,9 @@ from dataclasses import replace
 import numpy as np
 
 from veilgrid.community.daily.calendar import move_to_horizon
-from veilgrid.errors import ClockChange, InputError
+from veilgrid.errors import InputError
 from veilgrid.grid.horizon import Horizon
-from veilgrid.scenario.for_date import move_to_date, table_names_in
+from veilgrid.scenario.for_date import table_names_in, with_tables
 from veilgrid.scenario.scenario import Scenario
 
 
@@ -25,28 +25,26 @@ def scenario_on(
     InputError
         A table is invalid.
     """
-    day, scenario = horizon.start[:10], move_to_horizon(typical, horizon)
+    scenario = move_to_horizon(typical, horizon)
     if not table_names_in(files):
         return scenario
 
-    def with_tables(base: Scenario) -> Scenario:
+    def apply(base: Scenario) -> Scenario:
         if not price_unit:
-            return move_to_date(base, day, "", files)
+            return with_tables(base, files)
         settings = f'price_unit = "{price_unit}"\n'.encode() + base.files()["scenario.toml"]
-        return move_to_date(base, day, "", {**files, "scenario.toml": settings})
+        return with_tables(base, {**files, "scenario.toml": settings})
 
     try:
-        dated = with_tables(scenario)
+        return apply(scenario)
     except InputError as error:
         if horizon.interval_count == typical.horizon.interval_count:
             raise
         standard_day = replace(horizon, interval_count=typical.horizon.interval_count, time_zone="")
         try:
-            return move_to_horizon(with_tables(move_to_horizon(typical, standard_day)), horizon)
+            return move_to_horizon(apply(move_to_horizon(typical, standard_day)), horizon)
         except InputError:
             raise error from None
-    warnings = tuple(warning for warning in dated.remarks if not isinstance(warning, ClockChange))
-    return replace(dated, remarks=warnings)
 
 
 def states_price_unit(typical: Scenario, horizon: Horizon, files: Mapping[str, bytes]) -> bool:

@@ -1,11 +1,9 @@
-"""Move a template scenario to a date, and apply the tables that were written for that date."""
+"""Apply the tables that were written for a date to the scenario of that date."""
 
 from collections.abc import Mapping
-from dataclasses import replace
-from datetime import date, datetime
 from typing import Final
 
-from veilgrid.errors import ClockChange, InputError
+from veilgrid.errors import InputError
 from veilgrid.scenario.discovery import match_files, refers_to_table
 from veilgrid.scenario.load import FILES
 from veilgrid.scenario.scenario import Scenario
@@ -14,40 +12,11 @@ from veilgrid.tables.reader import Diagnostics
 READINGS_FILE: Final = "readings_mw.csv"
 
 
-def move_to_date(typical: Scenario, day: str, zone: str, files: Mapping[str, bytes]) -> Scenario:
-    """Return the scenario moved to another date, starting at the same time of day.
-
-    Parameters
-    ----------
-    typical
-        The template: the scenario of a representative day, whose tables apply by default.
-    day
-        The date, such as ``2026-06-01``.
-    zone
-        The time zone to use if the scenario has none. If empty, the scenario's offset is kept.
-    files
-        The files of that date by name. Each table replaces the template's.
-
-    Raises
-    ------
-    ScenarioError
-        If the files are invalid. All validation errors are listed.
-    """
-    horizon = replace(typical.horizon, time_zone=typical.horizon.time_zone or zone)
-    time = typical.horizon.local_time(0).time()
-    start = datetime.combine(date.fromisoformat(day), time, horizon.zone)
-    moved = replace(typical, horizon=replace(horizon, start=start.isoformat()))
-    if replaced := table_names_in(files):
-        unchanged = {name: data for name, data in moved.files().items() if name not in replaced}
-        moved = Scenario.from_files(
-            {**unchanged, **_scenario_files(files)}, own_buses=typical.own_buses
-        )
-    end = moved.horizon.local_time(horizon.interval_count)
-    if end.utcoffset() == start.utcoffset():
-        return moved
-    problem = f"clocks change, and the plan keeps its {horizon.interval_count} intervals"
-    warning = ClockChange(day, f"{problem}: it ends at {end:%H:%M}")
-    return replace(moved, remarks=(*moved.remarks, warning))
+def with_tables(scenario: Scenario, files: Mapping[str, bytes]) -> Scenario:
+    """Replace a scenario's tables by those among some files, or raise a `ScenarioError`."""
+    replaced = table_names_in(files)
+    unchanged = {name: data for name, data in scenario.files().items() if name not in replaced}
+    return Scenario.from_files(unchanged | _scenario_files(files), own_buses=scenario.own_buses)
 
 
 def table_names_in(files: Mapping[str, bytes]) -> set[str]:

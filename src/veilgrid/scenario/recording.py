@@ -14,9 +14,11 @@ import numpy as np
 from veilgrid.errors import Finding, ScenarioError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
+from veilgrid.grid.windows import MINUTES_PER_DAY
 from veilgrid.scenario.discovery import match_files
 from veilgrid.scenario.load import read_tables, start_draft
-from veilgrid.scenario.metered.series import Masks, find_faults, with_feed_in
+from veilgrid.scenario.metered.series import Masks, with_feed_in
+from veilgrid.scenario.meters.faults import find_dead_spans, find_glitches
 from veilgrid.scenario.meters.settings import settings_of
 from veilgrid.scenario.partial import MEASURED_FILES, PartialScenario
 from veilgrid.scenario.plausibility import FORECAST_TO_RATING_MAX
@@ -29,7 +31,6 @@ from veilgrid.scenario.sources.reader import SeriesTable
 from veilgrid.tables.reader import Diagnostics, merge_repeated_findings
 from veilgrid.tables.units import format_power
 
-_MINUTES_PER_DAY: Final = 1440
 _INTERVAL_COUNT_MAX: Final = 1_000_000
 _FORECAST_EXCESS_FACTOR: Final = 10.0
 """An external forecast that exceeds the highest reading by this factor gets a warning."""
@@ -73,14 +74,11 @@ class _RecordingDraft(PartialScenario):
         for name, series in table.series.items() if table.is_valid else ():
             key, values = (file.removesuffix(".csv"), name), series.values
             if settings_of(self.meter_sections, series.file).outliers != "keep":
-                is_glitch, is_dead = find_faults(
-                    np.where(series.is_gap, np.nan, values),
-                    self.horizon,
-                    series.file,
-                    series.location,
-                    self.diagnostics,
-                    is_plant=file == FORECAST_FILE or not (values > 0.0).any(),
-                )
+                power_kw = np.where(series.is_gap, np.nan, 1e3 * values)
+                origin = series.file, series.location, self.diagnostics
+                is_plant = file == FORECAST_FILE or not (values > 0.0).any()
+                is_dead = find_dead_spans(power_kw, self.horizon, *origin, is_plant=is_plant)
+                is_glitch = find_glitches(power_kw, *origin)
                 values[is_glitch] = 0.0
                 series.is_gap = series.is_gap | is_glitch
                 self.glitches |= {key: is_glitch} if is_glitch.any() else {}
@@ -92,15 +90,16 @@ class _RecordingDraft(PartialScenario):
 
     def warn_of_netting(self, devices: Sequence[Any], hours: float) -> None:
         """Warn where the settings make a meter's import a load and its export a plant."""
-        loads, plants = (
-            self.tables.get(f, SeriesTable()).series for f in (LOAD_FILE, FORECAST_FILE)
-        )
+        series = {(f, name): own for f, t in self.tables.items() for name, own in t.series.items()}
         for device in devices:
-            load, plant = loads.get(device.bus), plants.get(device.name)
+            load, plant = (
+                series.get((LOAD_FILE, device.bus)),
+                series.get((FORECAST_FILE, device.name)),
+            )
             if not (load and plant) or role_of(plant.term.header) != "export":
                 continue
             if role_of(load.term.header) in ("import", "consumption") and not load.is_net:
-                drawn, fed_in = (1e3 * hours * series.values for series in (load, plant))
+                drawn, fed_in = (1e3 * hours * own.values for own in (load, plant))
                 warn_of_netting(f"the meter of {device.bus}", drawn, fed_in, self.diagnostics)
 
 
@@ -191,33 +190,28 @@ def read_forecast_tables(
             diagnostics.add_error(location, f"is not a column of {key} in the scenario")
         for name, values in table.values().items():
             series[key, name] = np.where(table.series[name].is_gap, np.nan, values)
-            peak = int(np.abs(values).argmax())
-            if problem := _describe_excess(
-                scenario, (key, name), abs(values[peak]), readings[key, name]
-            ):
+            if problem := _describe_excess(scenario, (key, name), values, readings[key, name]):
+                where = table.series[name].location(int(np.abs(values).argmax()))
                 advice = "check the unit in the name of the file or column; the value is used"
-                diagnostics.add_warning(table.series[name].location(peak), problem, advice)
+                diagnostics.add_warning(where, problem, advice)
     if diagnostics.errors:
         raise ScenarioError(merge_repeated_findings(diagnostics.errors))
     return series
 
 
 def _describe_excess(
-    scenario: Scenario, key: tuple[str, str], peak_mw: float, readings: Floats
+    scenario: Scenario, key: tuple[str, str], values: Floats, readings: Floats
 ) -> str:
     """Describe a forecast far above the plant's rating or the readings; empty if it is not."""
     plants = [device for device in scenario.devices if key == ("available_mw", device.name)]
     rating = getattr(plants[0], "p_max_mw", math.inf) if plants else math.inf
-    highest = float(np.abs(np.nan_to_num(readings)).max())
+    peak, highest = (float(np.abs(np.nan_to_num(own)).max()) for own in (values, readings))
     if 0.0 < rating < math.inf:
-        is_excessive, reference = (
-            peak_mw > FORECAST_TO_RATING_MAX * rating,
-            f"rating of {format_power(rating)}",
-        )
+        limit, reference = FORECAST_TO_RATING_MAX * rating, f"rating of {format_power(rating)}"
     else:
-        is_excessive = peak_mw > _FORECAST_EXCESS_FACTOR * highest > 0.0
+        limit = _FORECAST_EXCESS_FACTOR * highest
         reference = f"highest reading of {format_power(highest)}"
-    return f"is {format_power(peak_mw)}, far above the {reference}" if is_excessive else ""
+    return f"is {format_power(peak)}, far above the {reference}" if peak > limit > 0.0 else ""
 
 
 def _whole_horizon(
@@ -225,18 +219,14 @@ def _whole_horizon(
 ) -> Horizon:
     """Return the time axis of all measured rows that have prices."""
     step = horizon.interval_minutes
-    if _MINUTES_PER_DAY % step:
+    if MINUTES_PER_DAY % step:
         problem = f"is {step}, but forecasts need intervals that divide a day"
         raise ScenarioError([Finding("scenario.toml key interval_minutes", problem)])
-    measured, prices = (
-        [
-            own.extent
-            for file in files & tables.keys()
-            for own in tables[file].series.values()
-            if own.extent
-        ]
-        for files in ({*MEASURED_FILES}, {TARIFF_FILE})
-    )
+    extents = {
+        file: [own.extent for own in table.series.values()] for file, table in tables.items()
+    }
+    measured = [own for file in MEASURED_FILES for own in extents.get(file, ()) if own]
+    prices = [own for own in extents.get(TARIFF_FILE, ()) if own]
     is_dated = all(extent.is_dated for extent in (*measured, *prices))
     if not measured or (has_interval_count and not is_dated):
         return horizon
@@ -244,13 +234,13 @@ def _whole_horizon(
     end, first = max(extent.end for extent in measured) - start, 0
     if is_dated:  # An hour of slack allows for a change of the clocks.
         begin = min(extent.begin for extent in measured) - start
-        days = math.floor((begin + 60) / _MINUTES_PER_DAY)
-        prices_end = end + days_ahead * _MINUTES_PER_DAY
+        days = math.floor((begin + 60) / MINUTES_PER_DAY)
+        prices_end = end + days_ahead * MINUTES_PER_DAY
         for tariff in prices:
-            days = max(days, math.ceil((tariff.begin - start - 60) / _MINUTES_PER_DAY))
+            days = max(days, math.ceil((tariff.begin - start - 60) / MINUTES_PER_DAY))
             prices_end = min(prices_end, tariff.end - start)
         # The reader estimates the prices of a last day that has none.
-        end = max(end, prices_end) if prices_end > end - _MINUTES_PER_DAY else prices_end
+        end = max(end, prices_end) if prices_end > end - MINUTES_PER_DAY else prices_end
         first = horizon.days_later(0, days)
     count = int(end // step) - first
     if not 0 < count <= _INTERVAL_COUNT_MAX:

@@ -30,14 +30,11 @@ def read_horizon(settings: dict[str, Any], diagnostics: Diagnostics) -> Horizon 
     minutes = settings.get("interval_minutes")
     if start is None or minutes is None:
         return None
-    count = settings.get("interval_count")
-    if count is None:
-        count = _intervals_per_day(start, minutes, diagnostics)
+    count = settings.get("interval_count") or _intervals_per_day(start, minutes, diagnostics)
     if count is None:
         return None
     end = start.astimezone(UTC) + timedelta(minutes=minutes * count)
-    if zone is None:
-        zone = _infer_zone(start, end, diagnostics)
+    zone = zone or _infer_zone(start, end, diagnostics)
     return Horizon(
         start=start.isoformat(),
         interval_minutes=minutes,
@@ -119,9 +116,8 @@ def _infer_zone(start: datetime, end: datetime, diagnostics: Diagnostics) -> Zon
     For example, 25 hours are a whole day only where daylight saving time ends on that day.
     """
     for zone in map(ZoneInfo, DST_ZONES):
-        if start.astimezone(zone).utcoffset() != start.utcoffset():
-            continue
-        if end.astimezone(zone).utcoffset() == start.utcoffset():
+        before, after = (moment.astimezone(zone).utcoffset() for moment in (start, end))
+        if not start.utcoffset() == before != after:
             continue
         offset = start.isoformat()[-6:]
         location, advice = f"{FILE} key start", f'write time_zone = "{zone}"'

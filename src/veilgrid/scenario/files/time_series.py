@@ -11,14 +11,14 @@ import numpy as np
 from veilgrid.errors import InputError
 from veilgrid.grid.network import Floats
 from veilgrid.grid.scenario_data import ScenarioData
-from veilgrid.scenario.files._device_rules import format_series
+from veilgrid.scenario.files._entries import format_series
 from veilgrid.scenario.files.devices import SERIES_OF_KIND
 from veilgrid.scenario.partial import MEASURED_FILES, PartialScenario
 from veilgrid.scenario.sources.options import LOAD_FILE, TARIFF_FILE, SourceOptions, section_header
 from veilgrid.scenario.sources.reader import SeriesTable, is_auxiliary
 from veilgrid.scenario.sources.table import Request
 from veilgrid.scenario.tariff.table import TariffFile, fixed_prices, open_tariff
-from veilgrid.tables.reader import Diagnostics, suggest_name
+from veilgrid.tables.reader import suggest_name
 from veilgrid.tables.units import format_power
 
 
@@ -45,7 +45,7 @@ def read_loads(draft: PartialScenario, file: str) -> Floats | None:
     if draft.own_buses is not None:
         needed = [name for name in needed if name in draft.own_buses]
     table = read_load_table(draft, file, names, needed)
-    if table is None or not _check_columns(table, file, needed, "bus", draft.diagnostics):
+    if table is None or not _check_columns(table, file, needed, "bus", draft):
         return None
     values, zeros = table.values(), np.zeros(draft.horizon.interval_count)
     return np.array([values.get(name, zeros) for name in names]) if table.is_valid else None
@@ -61,22 +61,23 @@ def _not_negative(value: float) -> str:
 
 
 def _check_columns(
-    table: SeriesTable, file: str, needed: list[str], entity: str, diagnostics: Diagnostics
+    table: SeriesTable, file: str, needed: list[str], entity: str, draft: PartialScenario
 ) -> bool:
     """Report columns of unknown buses or devices, and return whether all ``needed`` have one."""
     absent = [name for name in needed if name not in table.series]
-    listed, section = "buses.csv" if entity == "bus" else "devices.csv", section_header(file)
+    diagnostics, section = draft.diagnostics, f"under {section_header(file)} in scenario.toml"
+    listed = "buses.csv" if entity == "bus" else "devices.csv"
+    if entity == "bus" and listed not in draft.files:
+        listed = draft.files[LOAD_FILE].name
     for column, location in table.unknown.items():
         if is_auxiliary(column) and not absent:
             diagnostics.add_warning(location, f"is not read: it is not a {entity}")
             continue
-        advice = f'add it there, or write ignore = ["{column}"] under {section} in scenario.toml'
+        advice = f'add it there, or write ignore = ["{column}"] {section}'
         problem = f"{entity} {column} is not in {listed}"
         diagnostics.add_error(location, problem, suggest_name(column, absent) or advice)
     for name in absent:
-        advice = (
-            f'add it, or write columns = {{ "{name}" = "COLUMN" }} under {section} in scenario.toml'
-        )
+        advice = f'add it, or write columns = {{ "{name}" = "COLUMN" }} {section}'
         location = f"{table.header_location}, column {name}"
         diagnostics.add_error(location, f"is missing for {entity} {name}", advice)
     return not absent
@@ -104,7 +105,7 @@ def read_device_series(draft: PartialScenario, file: str) -> None:
         if (location := table.unknown.pop(name, "")) and name in kinds:
             problem = f"device {name} is a {kinds[name]}, which has no {series_name}"
             diagnostics.add_error(location, problem)
-    _check_columns(table, file, names, "device", diagnostics)
+    _check_columns(table, file, names, "device", draft)
     draft.series[series_name] = table.values()
 
 

@@ -1,4 +1,4 @@
-"""Check the measured series of a recording, and give the feed-in among its loads a device."""
+"""Give the feed-in among the loads of a recording a device."""
 
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final
@@ -7,9 +7,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from veilgrid.grid.devices import Photovoltaic
-from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import BusId, Floats
-from veilgrid.scenario.meters import faults
 from veilgrid.tables.diagnostics import Diagnostics
 from veilgrid.tables.units import format_power
 
@@ -22,23 +20,6 @@ _NEGATIVE_SHARE_MAX: Final = 0.01
 def feed_in_device(member: str) -> str:
     """Return the name of the device that stands for the feed-in at a member's meter."""
     return f"{member} feed-in"
-
-
-def find_faults(
-    power_mw: Floats,
-    horizon: Horizon,
-    file: str,
-    locate: Callable[[int], str],
-    diagnostics: Diagnostics,
-    *,
-    is_plant: bool,
-) -> tuple[NDArray[np.bool_], NDArray[np.bool_]]:
-    """Report and return the glitches and the dead spans of a series that has NaN in its gaps."""
-    power_kw = 1e3 * power_mw
-    is_dead = faults.find_dead_spans(
-        power_kw, horizon, file, locate, diagnostics, is_plant=is_plant
-    )
-    return faults.find_glitches(power_kw, file, locate, diagnostics), is_dead
 
 
 def with_feed_in(

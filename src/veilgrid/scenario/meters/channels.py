@@ -17,7 +17,7 @@ from veilgrid.scenario.meters.rows import split_rows
 from veilgrid.scenario.meters.settings import FileSettings, advise, ask_roles
 from veilgrid.scenario.meters.values import Column, never_falls
 from veilgrid.scenario.series import labels, registers
-from veilgrid.scenario.series.axis import ragged_row
+from veilgrid.scenario.series.axis import ragged_rows
 from veilgrid.scenario.series.labels import Label
 from veilgrid.scenario.series.settings import Unclear
 from veilgrid.scenario.series.times import DAY, Axis, Fault
@@ -152,19 +152,18 @@ class TableReader:
         sizes = np.full(len(grid.rows), -1.0)
         for numbers in parsed:
             sizes = np.fmax(sizes, np.abs(numbers.values))
-        ragged = grid.misfits(1 + table.columns[-1].position if table.names_meters else 0)
+        needed = 1 + table.columns[-1].position if table.names_meters else 0
         read = []
         for column, numbers in zip(table.columns, parsed, strict=True):
             unit = units.column_unit(table, column, numbers, file_unit)
             values = self._apply_status(column, numbers.values)
-            values[ragged if self._settings.skip_invalid else []] = np.nan
+            values[grid.misfits(needed) if self._settings.skip_invalid else []] = np.nan
             read.append((column, numbers, values, unit))
         candidates = []
         for group, rows in self._groups:
             axis = table.times.axis(rows, sizes, is_strict=self._is_strict)
             begins = axis.instants - axis.step * (axis.edge == "end")
-            for index in np.flatnonzero(np.isin(axis.rows, ragged))[:1000]:
-                self._context.faults.append(ragged_row(grid, axis.rows[index], begins[index]))
+            self._context.faults += ragged_rows(grid, needed, axis.rows, begins)
             for column, numbers, values, unit in read:
                 self._report_bad_cells(column.position, numbers, axis, begins)
                 scaled = units.convert(table, column.position, values[axis.rows], axis.rows, unit)
@@ -214,8 +213,8 @@ class TableReader:
                 advice = "leave the cell empty if the reading is missing"
                 if is_number := parse_quantity(cell)[0] > 0:
                     advice = "save the file without thousands separators"
-                fault = Fault(begins[index], where, problem, advice, is_skippable=not is_number)
-                self._context.faults.append(fault)
+                fault = Fault(where, problem, advice, is_skippable=not is_number)
+                self._context.faults.append(replace(fault, instant=begins[index]))
 
     def _candidate(
         self, column: Column, group: Label, axis: Axis, values: Floats, unit: str
@@ -321,7 +320,7 @@ class TableReader:
                 where = self._grid.location(own.column.position, int(self._grid.lines[row]))
                 proposal = {"cumulative": not has_intervals and own.register.kind != "sawtooth"}
                 self._context.faults.append(
-                    Fault(np.nan, where, own.register.reason, advice, file=file, proposal=proposal)
+                    Fault(where, own.register.reason, advice, file, proposal)
                 )
 
     def _count_up_together(self, chosen: list[_Candidate]) -> bool:

@@ -173,7 +173,7 @@ class Table:
         found = find_time_columns(grid, settings, reserved)
         times = RowTimes(grid, found, settings, self.context)
         self.check_step(grid.file, "row", usual_step(times.clock[times.is_dated]))
-        reconcile_times(grid, found, times, settings, self.context)
+        reconcile_times(grid, found, times, settings)
         first = int(times.is_dated.argmax())
         self.skipped |= {p for p in times.positions if is_time(grid.columns[p][first])}
         self.skipped |= {*found.positions.values()}

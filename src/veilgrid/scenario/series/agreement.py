@@ -4,7 +4,7 @@ import numpy as np
 
 from veilgrid.errors import InputError
 from veilgrid.grid.network import Floats
-from veilgrid.scenario.series.axis import RowTimes, TimeContext
+from veilgrid.scenario.series.axis import RowTimes
 from veilgrid.scenario.series.settings import TableSettings
 from veilgrid.scenario.series.shapes import Grid
 from veilgrid.scenario.series.time_columns import TimeColumns, names_start, parse_zone
@@ -15,11 +15,7 @@ _AGREEING_SHARE_MIN = 0.95
 
 
 def reconcile_times(
-    grid: Grid,
-    found: TimeColumns,
-    times: RowTimes,
-    settings: TableSettings,
-    context: TimeContext,  # noqa: ARG001
+    grid: Grid, found: TimeColumns, times: RowTimes, settings: TableSettings
 ) -> None:
     """Require each rival column to state the same times, or the other edges of the intervals.
 

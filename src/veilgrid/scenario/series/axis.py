@@ -5,13 +5,13 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from enum import Enum, auto
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 import numpy as np
 from numpy.typing import NDArray
 
-from veilgrid.errors import Finding, InputError
+from veilgrid.errors import InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats, Integers
 from veilgrid.scenario.series.labels import METERING_POINT
@@ -173,6 +173,7 @@ class RowTimes:
         self, grid: Grid, found: TimeColumns, settings: TableSettings, context: TimeContext
     ) -> None:
         self._grid, self._settings, self._context = grid, settings, context
+        self._warn = context.diagnostics.add_warning
         self._roles, self.positions = found.positions, found.held
         role = next((r for r in ("time", "end", "date", "interval") if r in self._roles), "")
         self.position = self._roles.get(role, 0)
@@ -191,13 +192,11 @@ class RowTimes:
         stated = "end" if role == "end" else "start" if is_start else ""
         self.edge = settings.times or grid.layout.times or stated
         self.is_dated = ~np.isnan(self._walls)
-        unreadable = [row for row in np.flatnonzero(~self.is_dated) if not self._skip_note(row)]
-        is_rare = len(unreadable) <= _UNREADABLE_SHARE_MAX * len(grid.rows)
-        if not self.is_dated.any() or (
-            unreadable and not (is_rare and self.form is TimeForm.DATED)
-        ):
-            more = format_more_rows(len(unreadable) - 1)
-            raise InputError([self._describe_unreadable(min(unreadable, default=0), more)])
+        undated = np.flatnonzero(~self.is_dated).tolist()
+        unreadable = [row for row in undated if not self._skip_note(row)]
+        share_max = _UNREADABLE_SHARE_MAX if self.form is TimeForm.DATED else 0.0
+        if not self.is_dated.any() or len(unreadable) > share_max * len(grid.rows):
+            raise InputError([self._describe_unreadable(unreadable or [0])])
         self._read_ends()
         self.zone = context.file_zones[grid.file] = self._find_zone()
         if unreadable:
@@ -216,20 +215,15 @@ class RowTimes:
         """Name the time column, or the cell of a row, for a message."""
         return self._grid.location(self.position, 0 if row is None else self._grid.rows[row][0])
 
-    def _describe_unreadable(self, row: int, more: str = "") -> Finding:
-        position = self.position
+    def _describe_unreadable(self, rows: Sequence[int]) -> Fault:
+        row, position, more = rows[0], self.position, format_more_rows(len(rows) - 1)
         if self._date is not None and not is_time(self._grid.columns[self._date][row]):
             position = self._date
         where = self._grid.location(position, self._grid.rows[row][0])
         text = quote_text(self._grid.columns[position][row])
         if self.form is TimeForm.NUMBERED:
-            return Finding(where, f"is {text}, must be 0, 1, 2 ...{more}")
-        return Finding(where, f"is {text}, but a date and a time are needed{more}", TIME_ADVICE)
-
-    def _ask(self, place: str, problem: str, remedy: str, **proposal: str) -> NoReturn:
-        raise InputError(
-            [self._settings.unclear(self._grid.file, place, problem, remedy, **proposal)]
-        )
+            return Fault(where, f"is {text}, must be 0, 1, 2 ...{more}")
+        return Fault(where, f"is {text}, but a date and a time are needed{more}", TIME_ADVICE)
 
     def _read_walls(self, role: str) -> Floats:
         context, period = self._context, (np.nan, np.nan)
@@ -255,29 +249,29 @@ class RowTimes:
         if np.nanmax(walls, initial=-1.0) > DAY or np.isnan(walls).all():
             return np.where(walls > DAY, walls, np.nan)
         if np.isnan(period[0]):
-            problem = self._describe_unreadable(0).problem
             advice = f"{TIME_ADVICE}, or date a single day with --from"
-            raise InputError([Finding(self.location(0), problem, advice)])
+            raise InputError([replace(self._describe_unreadable([0]), advice=advice)])
         self.form = TimeForm.TIME_OF_DAY
         return on_first_day(walls, period[0])
 
     def _parse(self, position: int, period: tuple[float, float]) -> tuple[Floats, Floats]:
-        cells = self._grid.columns[position]
+        file, cells, settings = self._grid.file, self._grid.columns[position], self._settings
         day_first, month_first, offsets = parse_cells(cells)
-        if self._settings.dates:
-            return day_first if self._settings.dates == "day first" else month_first, offsets
+        if settings.dates:
+            return day_first if settings.dates == "day first" else month_first, offsets
         walls = choose_date_order(day_first, month_first, period)
         if walls is None:
             where, text = self._grid.location(position, self._grid.rows[0][0]), quote_text(cells[0])
             problem = f"is {text}; it is not clear whether the day or the month is first"
-            self._ask(where, problem, "write dates as 2026-06-01", dates="day first")
+            remedy = "write dates as 2026-06-01"
+            raise InputError([settings.unclear(file, where, problem, remedy, dates="day first")])
         is_both = np.array_equal(np.isnan(day_first), np.isnan(month_first))
         self.is_order_guessed |= is_both and not np.array_equal(day_first, month_first, True)
         if (repaired := undo_swapped_dates(walls)) is None:
             return walls, offsets
         problem = "has day and month swapped in the first twelve days of a month, which is undone"
-        advice = "otherwise " + self._settings.advise(self._grid.file, 'dates = "day first"')
-        self._context.diagnostics.add_warning(self._grid.location(position), problem, advice)
+        advice = "otherwise " + settings.advise(file, 'dates = "day first" or "month first"')
+        self._warn(self._grid.location(position), problem, advice)
         return repaired, offsets
 
     def _numbered_intervals(self) -> Floats:
@@ -293,18 +287,15 @@ class RowTimes:
             raise InputError([Unclear(file, "has no time column", advice, remedy=remedy)])
         length = float(horizon.interval_minutes)
         if is_in_order:
-            rule = (
-                "has one row for each interval, in order"
-                if cells[1:]
-                else "applies to all intervals"
-            )
-            self._context.diagnostics.add_warning(file, f"has no time column: it {rule}")
+            rule = "has one row for each interval, in order"
+            rule = rule if len(cells) > 1 else "applies to all intervals"
+            self._warn(file, f"has no time column: it {rule}")
             return length * np.arange(len(cells), dtype=np.float64)
         numbers = period_numbers(cells)
         known = numbers[~np.isnan(numbers)]
         if len(known) and horizon.minutes / len(known) in (length, *NUMBERED_ROW_MINUTES):
             if np.array_equal(known - 1, np.arange(len(known))):
-                self._context.diagnostics.add_warning(self.location(), "is counted from 1")
+                self._warn(self.location(), "is counted from 1")
                 return (numbers - 1) * (horizon.minutes / len(known))
             if np.array_equal(np.sort(known), np.arange(len(known))):
                 return numbers * (horizon.minutes / len(known))
@@ -323,7 +314,7 @@ class RowTimes:
             problem = f"is not read because it holds no reading: {quote_text(max(cells, key=len))}"
         else:
             return False
-        self._context.diagnostics.add_warning(f"{grid.file} row {line}", problem)
+        self._warn(f"{grid.file} row {line}", problem)
         return True
 
     def _report_unreadable(self, rows: Sequence[int]) -> None:
@@ -334,19 +325,14 @@ class RowTimes:
         beyond = np.inf if instants[-1] >= instants[0] else -np.inf
         neighbours = np.concatenate([[-beyond], instants, [beyond]])
         for row, index in zip(rows[:1000], np.searchsorted(dated, rows), strict=False):
-            error = self._describe_unreadable(row)
-            low, high = np.sort(neighbours[index : index + 2])
-            fault = Fault(np.nan, error.where, error.problem, error.advice, is_skippable=True)
+            fault = replace(self._describe_unreadable([row]), is_skippable=True)
+            low, high = np.sort(neighbours[index : index + 2]) - step * (self.edge == "end")
             if not self._context.horizon:
                 self._context.faults.append(fault)
                 continue
             if high - low != step or self.repeats(dated):
-                shift = step * (self.edge == "end")
-                begin = min(low + step, high) - shift
-                self._context.faults.append(replace(fault, instant=begin, end=high - shift))
-            self._context.diagnostics.add_warning(
-                error.where, f"{error.problem}, so the row is not read"
-            )
+                self._context.faults.append(replace(fault, instant=min(low + step, high), end=high))
+            self._warn(fault.where, f"{fault.problem}, so the row is not read")
 
     def _read_ends(self) -> None:
         """Note the stated lengths, and leave out rows of a day or more among much shorter ones."""
@@ -364,15 +350,14 @@ class RowTimes:
                 where = f"{self._grid.file} row {self._grid.lines[totals[0]]}"
                 problem = "is not read because it holds the total of a day or more"
                 more = format_more_rows(len(totals) - 1)
-                self._context.diagnostics.add_warning(where, problem + more)
+                self._warn(where, problem + more)
                 self.is_dated[totals] = False
 
     def _stated_zone(self) -> tzinfo | None:
         """Return the zone that the header of a time column, a title or a column of zones names."""
         grid = self._grid
-        headers = [
-            grid.full_header(p) for p in (self.position, *self._roles.values()) if self._roles
-        ]
+        positions = [self.position, *self._roles.values()] if self._roles else []
+        headers = list(map(grid.full_header, positions))
         titles = filter(_ZONE_TITLE.search, (" ".join(cells) for _, cells in grid.titles))
         pairs = zip(map(fold_name, grid.header), grid.rows[0][1], strict=False)
         cells = [cell for name, cell in pairs if name in ("timezone", "tz", "zeitzone")]
@@ -392,10 +377,7 @@ class RowTimes:
         if len(rows):
             changes = np.flatnonzero(np.diff(self._offsets[rows]))[:20]
             samples = rows[np.unique([0, *changes, *(changes + 1), len(rows) - 1]).astype(int)]
-            offsets = self._offsets[samples]
-            own = dict(
-                zip((self._walls[samples] - offsets).tolist(), offsets.tolist(), strict=True)
-            )
+            own = {float(self._walls[r] - self._offsets[r]): self._offsets[r] for r in samples}
             context.offsets |= own if any(own.values()) else {}
             if len(rows) == self.is_dated.sum() or not (zone or context.zone):
                 zone = zone_of_offsets(own)
@@ -450,7 +432,7 @@ class RowTimes:
                 self._add_fault(row, instants[index], problem, is_skippable=is_rare)
             else:
                 problem = f"is not read because it repeats row {line}"
-                self._context.diagnostics.add_warning(self.location(row), problem)
+                self._warn(self.location(row), problem)
         rows, instants = rows[~is_repeated], instants[~is_repeated]
         step = usual_step(instants) or self._single_step()
         zone = self._context.zone or self.zone or UTC
@@ -482,7 +464,7 @@ class RowTimes:
             self.zone = min([None, *map(ZoneInfo, DST_ZONES[:4])], key=count_flaws)
             if self.zone:
                 problem = f"has clock changes like those of {self.zone}, which is taken as its zone"
-                context.diagnostics.add_warning(file, problem, "name the time zone with --zone")
+                self._warn(file, problem, "name the time zone with --zone")
                 context.file_zones[file], context.is_zone_inferred = self.zone, True
         elif zone and is_even and walls[0] % DAY <= step and not self._is_zone_stated:
             for index in np.flatnonzero(self._instants(rows)[1] & ~is_blank)[:1]:
@@ -491,7 +473,7 @@ class RowTimes:
                     self.zone = standard
                     problem = f"has no clock changes, unlike {zone}, and is read in {standard}"
                     setting = self._settings.advise(file, 'time_zone = "UTC"')
-                    context.diagnostics.add_warning(file, problem, f"if it is in UTC, {setting}")
+                    self._warn(file, problem, f"if it is in UTC, {setting}")
 
     def _instants(self, rows: Integers) -> tuple[Floats, NDArray[np.bool_]]:
         walls, offsets, zone = self._walls[rows], self._offsets[rows], self.zone or UTC
@@ -531,22 +513,21 @@ class RowTimes:
     def _add_fault(
         self, row: int, instant: float, problem: str, advice: str = "", **details: Any
     ) -> None:
-        fault = Fault(float(instant), self.location(row), problem, advice or self._one_row_advice)
-        self._context.faults.append(replace(fault, file=self._grid.file, **details))
+        where, advice = self.location(row), advice or self._one_row_advice
+        fault = Fault(where, problem, advice, self._grid.file, instant=instant, **details)
+        self._context.faults.append(fault)
 
     def uneven_rows(self, axis: Axis, index: int, shift: float) -> Fault:
         """Describe a row that is not followed by the next interval's; times are ``shift`` late."""
         row, file, advice = axis.rows[index], self._grid.file, self._one_row_advice
         this, end = axis.instants[index : index + 2] - shift
         if (end - this) % axis.step:
-            return Fault(this, self.location(row), "begins rows of uneven length", advice)
+            return Fault(self.location(row), "begins rows of uneven length", advice, instant=this)
         absent = np.arange(this + axis.step, end, axis.step)[:10_000]
         names = format_names(format_instant(instant, axis.zone) for instant in absent)
-        where, problem = (
-            f"{file} row {self._grid.lines[row]}",
-            f"is followed by a gap, missing: {names}",
-        )
-        return Fault(absent[0], where, problem, advice, end, file, {"missing": "estimate"})
+        where, proposal = f"{file} row {self._grid.lines[row]}", {"missing": "estimate"}
+        problem = f"is followed by a gap, missing: {names}"
+        return Fault(where, problem, advice, file, proposal, instant=absent[0], end=end)
 
     def _single_step(self) -> float:
         text = self._cells[int(self.is_dated.argmax())]
@@ -558,7 +539,7 @@ class RowTimes:
         if self._context.horizon:
             return float(self._context.horizon.interval_minutes)
         problem = "has a single time; its interval is taken to last 15 minutes"
-        self._context.diagnostics.add_warning(self._grid.file, problem)
+        self._warn(self._grid.file, problem)
         return _DEFAULT_STEP
 
     def _check_clock_changes(
@@ -625,10 +606,14 @@ def _ends_its_day(walls: Floats) -> NDArray[np.bool_]:
     return np.asarray((walls % DAY == 0) & (steps <= 60 - DAY) & (steps > -DAY))
 
 
-def ragged_row(grid: Grid, row: int, instant: float) -> Fault:
-    """Describe a row that has more or fewer cells than the header."""
-    line, cells = grid.rows[row]
-    problem = f"has {len(cells)} cells, the header has {len(grid.header)}"
+def ragged_rows(grid: Grid, needed: int, rows: Integers, begins: Floats) -> list[Fault]:
+    """Describe those of some rows that lack one of the first ``needed`` cells, or have too many."""
     advice = "give every column one cell, and put a cell with a separator in quotes"
     is_rare = len(grid.ragged) <= _UNREADABLE_SHARE_MAX * len(grid.rows)
-    return Fault(instant, f"{grid.file} row {line}", problem, advice, is_skippable=is_rare)
+    faults = []
+    for index in np.flatnonzero(np.isin(rows, grid.misfits(needed)))[:1000]:
+        line, cells = grid.rows[rows[index]]
+        problem = f"has {len(cells)} cells, the header has {len(grid.header)}"
+        fault = Fault(f"{grid.file} row {line}", problem, advice, is_skippable=is_rare)
+        faults.append(replace(fault, instant=begins[index]))
+    return faults

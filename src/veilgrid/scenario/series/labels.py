@@ -77,7 +77,8 @@ METERING_POINT: Final = re.compile(
 _OTHER_QUANTITY: Final = re.compile(
     r"\b(costs?|kosten|charges|price|preis|prijs|voltage|spannung|\w*temperatu+re?|temp|status|"
     r"quality|qualität|ersatzwert|(max|min) k?[vw]|reactive|blind(energie|leistung|arbeit)|"
-    r"capacit(ive|ief)|induct(ive|ief)|frequency|serial|co2|soc|comments?|notes?|remarks?|"
+    r"capacit(ive|ief)|induct(ive|ief)|frequency|serial|co2|soc|vat|"
+    r"humidity|irradiance|radiation|pressure|comments?|notes?|remarks?|"
     r"bemerkung\w*|kommentar|anmerkung\w*|description|beschreibung|eigendeckung|eigenverbrauch|"
     r"ideeller anteil|gemeinschaftsnutzung|self consumption|autoconsumo|g 0[23]r?|unnamed \d+)\b"
 )
@@ -152,7 +153,6 @@ class Label:
     unit: str = ""
     part: str = ""
     identifier: str = ""
-    owner: str = ""
     size_unit: str = ""
     is_register: bool = False
     is_residual: bool = False
@@ -206,13 +206,17 @@ def unit_within(text: str) -> str:
     return units.pop() if len(units) == 1 else ""
 
 
+def _replace_phrases(text: str) -> str:
+    for phrase, replacement in _PHRASES:
+        text = phrase.sub(replacement, text)
+    return text
+
+
 def role_of(text: str) -> str:
     """Return the role that a cell or a title names, or an empty string."""
     if code := _OBIS.search(text):
         return "import" if code[1] == "1" else "export"
-    for pattern, replacement in _PHRASES:
-        text = pattern.sub(replacement, text)
-    words = split_words(text).split()
+    words = split_words(_replace_phrases(text)).split()
     return next((role for role, form in _ROLE.items() if any(map(form.fullmatch, words))), "")
 
 
@@ -287,9 +291,7 @@ def is_marked(text: str) -> bool:
 
 def has_role_inside(text: str) -> bool:
     """Return whether unknown words stand on both sides of a direction: ``Huber Export GmbH``."""
-    for phrase, replacement in _PHRASES:
-        text = phrase.sub(replacement, text)
-    words = split_words(text).split()
+    words = split_words(_replace_phrases(text)).split()
     unknown = [index for index, word in enumerate(words) if not (_is_known(word) or word.isdigit())]
     return any(map(role_of, words[unknown[0] : unknown[-1]])) if unknown else False
 
@@ -333,7 +335,7 @@ def split_unit(header: str) -> Label:
         if unit := meter_unit(match[1]):
             return Label(text, unit=unit)
         is_other = unit_of(match[1]) and len(match[1]) > 1 and not match[1].endswith("p")
-        if is_other or re.fullmatch(r"[°%].*|m[3³]|[V€]|Hz|\w{1,3}/(m[2²]|s)", match[1]):
+        if is_other or re.fullmatch(r"[°%℃].*|m[3³]|[V€]|Hz|[kK]Ω|\w{1,3}/(m[2²]|s)", match[1]):
             return Label(text, role="ignore", has_other_unit=True)
     if _OTHER_BARE_UNIT.search(header):
         return Label(header, role="ignore", has_other_unit=True)
@@ -361,9 +363,7 @@ def parse_label(header: str, layout: Layout) -> Label:
     role, code, point = role_of(text), _OBIS.search(text), METERING_POINT.search(text)
     if re.search(r"\([\d.,]+ kWh\)$", text) and _is_quantity(stem := _BRACKET.sub("", text)):
         label, text = replace(label, unit="kWh"), stem  # The brackets hold the column's total.
-    text = _OBIS.sub("", text)
-    for phrase, replacement in _PHRASES:
-        text = phrase.sub(replacement, text) if role else text
+    text = _replace_phrases(_OBIS.sub("", text)) if role else text
     words = split_words(text).split()
     label = replace(
         label,

@@ -509,15 +509,15 @@ def _stacked_header(sheet: Grid, diagnostics: Diagnostics) -> list[Grid]:
     first = next((i for i, (_, c) in enumerate(sheet.rows) if is_time(c[0])), len(sheet.rows))
     stack = {re.sub(r"\W", "", c[0]).casefold(): (line, c) for line, c in sheet.rows[:first]}
     file, (line, points) = sheet.file, stack["meteringpointid"]
-    owners, directions, codes = (
+    directions, codes = (
         [*stack.get(key, (0, []))[1], *[""] * len(points)]
-        for key in ("name", "energydirection", "metercode")
+        for key in ("energydirection", "metercode")
     )
     used, header, labels = [0], ["time"], {}
     for position, point in enumerate(points[1:], 1):
         label = parse_label(f"{directions[position]} {codes[position]}".strip(), sheet.layout)
         if point not in ("", "MM", "TOTAL") and label.role != "ignore":
-            labels[len(header)] = replace(label, name=point, part="", owner=owners[position])
+            labels[len(header)] = replace(label, name=point, part="")
         elif point != "MM" or used[-1] != position - 1 or len(header) - 1 not in labels:
             continue
         used.append(position)

@@ -5,7 +5,7 @@ A *wall time* is what a local clock shows, in minutes since the clock showed 197
 
 import re
 import struct
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta, tzinfo
 from functools import lru_cache, partial
@@ -30,36 +30,24 @@ _SHORT_DATE: Final = re.compile(r"\d\d[-/.]\d\d[-/.]\d\d\b")
 TIME_ADVICE: Final = "write it as 2026-06-01T00:15+02:00"
 
 
-@dataclass(frozen=True, slots=True)
-class Fault:
+@dataclass(frozen=True, kw_only=True)
+class Fault(Unclear):
     """An error that matters only if the time from ``instant`` to ``end`` is in the period.
 
-    If ``instant`` is NaN, it always matters. ``proposal`` is a setting for ``file`` that helps.
-    A fault ``is_skippable`` if the other rows can be read without its own.
+    If ``instant`` is NaN, it always matters. A fault ``is_skippable`` if the other rows can be
+    read without its own.
     """
 
-    instant: float
-    where: str
-    problem: str
-    advice: str = ""
-    end: float = -np.inf
-    file: str = ""
-    proposal: Mapping[str, object] = field(default_factory=dict)
+    instant: float = field(default=np.nan, compare=False)
+    end: float = field(default=-np.inf, compare=False)
     is_skippable: bool = False
 
 
-def errors_within(faults: Sequence[Fault], horizon: Horizon) -> list[Unclear]:
-    """Return the errors of the faults that matter in a horizon."""
+def errors_within(faults: Sequence[Fault], horizon: Horizon) -> list[Fault]:
+    """Return the faults that matter in a horizon."""
     start = first_instant(horizon)
-    return [
-        Unclear(fault.where, fault.problem, fault.advice, fault.file, fault.proposal)
-        for fault in faults
-        if np.isnan(fault.instant)
-        or (
-            fault.instant < start + horizon.minutes
-            and (fault.instant >= start or fault.end > start)
-        )
-    ]
+    end = start + horizon.minutes
+    return [f for f in faults if not (f.instant >= end or (f.instant < start and f.end <= start))]
 
 
 @lru_cache(maxsize=1 << 17)  # The files of a community share their times.

@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 from veilgrid.errors import Interpretation, RowsOutsideHorizon
 from veilgrid.grid.network import Floats, Integers
 from veilgrid.scenario.series import registers
-from veilgrid.scenario.series.axis import ragged_row
+from veilgrid.scenario.series.axis import ragged_rows
 from veilgrid.scenario.series.labels import NO_CONSUMPTION
 from veilgrid.scenario.series.resampling import Overlap, first_instant
 from veilgrid.scenario.series.settings import Unclear
@@ -85,9 +85,8 @@ def read_terms(
     grid = table.grid
     above = [row for row in grid.titles if row[0] < grid.header_line]
     check_rows_above_header(grid.file, [*above, (grid.header_line, grid.header)], table.diagnostics)
-    ragged = grid.misfits(1 + max((term.position for term in terms), default=0))
-    indices = np.flatnonzero(np.isin(spans.rows, ragged))[:1000]
-    faults = [ragged_row(grid, spans.rows[index], spans.begins[index]) for index in indices]
+    needed = 1 + max((term.position for term in terms), default=0)
+    faults = ragged_rows(grid, needed, spans.rows, spans.begins)
     table.diagnostics.errors += errors_within(faults, request.horizon)
     result, plain = [], []
     for term, numbers in zip(terms, _parse(table, request, terms, spans.step), strict=True):

@@ -104,7 +104,7 @@ def _numbered(times: RowTimes, axis: Axis, horizon: Horizon, faults: list[Fault]
     for index in np.flatnonzero(axis.instants >= start + horizon.minutes)[:1]:
         number = (axis.instants[index] - start) / step
         problem = f"is {number:.0f}, the last interval is {horizon.interval_count - 1}"
-        faults.append(Fault(np.nan, times.location(axis.rows[index]), problem, "count from 0"))
+        faults.append(Fault(times.location(axis.rows[index]), problem, "count from 0"))
     extent = Extent(start, start + len(axis.rows) * horizon.interval_minutes, is_dated=False)
     return Spans(axis.rows, axis.instants, axis.instants + step, step, extent, axis)
 
@@ -148,7 +148,7 @@ def _on_every_day(times: RowTimes, rows: Integers, table: SourceTable, request: 
     exists = np.concatenate([early <= late, early < late])
     begins, order = np.unique(np.concatenate([early, late])[exists], return_index=True)
     if request.is_price:
-        lists_changes = is_few and (len(rows) == 1 or np.ptp(steps) > 0)
+        lists_changes = is_few and (len(rows) == 1 or bool(np.ptp(steps)))
     else:  # Evenly spaced rows of an hour or less are a series that was cut short.
         is_cut_short = steps.min() <= 60.0 and (steps > steps.min()).sum() == 1
         lists_changes = is_few and not (is_cut_short or table.source.missing)

@@ -16,10 +16,9 @@ import numpy as np
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Integers
-from veilgrid.scenario.series.axis import ragged_row
+from veilgrid.scenario.series.axis import ragged_rows
 from veilgrid.scenario.series.shapes import Grid
 from veilgrid.scenario.series.time_columns import in_time_zone, parse_zone, role_of_header
-from veilgrid.scenario.series.times import errors_within
 from veilgrid.scenario.sources.spans import Spans, even_spans
 from veilgrid.scenario.sources.table import SourceTable
 from veilgrid.scenario.tariff.calendar import parse_months, parse_weekdays
@@ -82,8 +81,9 @@ def read_schedule(table: SourceTable, positions: Mapping[str, int], horizon: Hor
     grid = table.grid
     zones = map(parse_zone, [table.source.time_zone, *(grid.header[p] for p in positions.values())])
     horizon = in_time_zone(horizon, next(filter(None, zones), None))
-    if faults := [ragged_row(grid, row, np.nan) for row in grid.misfits(len(grid.header))]:
-        raise InputError(errors_within(faults, horizon))
+    rows = np.arange(len(grid.rows))
+    if faults := ragged_rows(grid, len(grid.header), rows, np.nan * rows):
+        raise InputError(faults)
     times = horizon.local_times()
     dates = np.array([moment.toordinal() for moment in times])
     months = np.array([moment.month - 1 for moment in times])

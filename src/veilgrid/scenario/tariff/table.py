@@ -179,22 +179,19 @@ def _price_terms(table: SourceTable) -> list[Term]:
     else:
         position = _market_column(table, currency)
         table.warn_of_unread([position])
-    if currency and currency not in (codes := _currencies(grid.header[position]) or {currency}):
-        problem = f"is in {' or '.join(sorted(codes))}, but the currency is {currency}"
+    if codes := _foreign_currencies(grid.header[position], currency):
+        problem = f"is in {codes}, but the currency is {currency}"
         remedy = "correct the currency, or download the other prices"
         table.reject(grid.location(position), problem, remedy)
     return [table.term("buy", position)]
 
 
-def _currencies(header: str) -> frozenset[str]:
-    """Return the currencies that a header's unit may mean, or else the one whose code it has."""
-    units = [unit_of(series_unit(header))]
-    units += [
-        unit
-        for word in split_words(header).upper().split()
-        if (unit := unit_of(word)) and unit.currencies == {word}
-    ]
-    return next((unit.currencies for unit in units if unit and unit.currencies), frozenset())
+def _foreign_currencies(header: str, currency: str) -> str:
+    """Name the currencies that a header's unit or code may mean, unless they include the own."""
+    units = {word: unit_of(word) for word in split_words(header).upper().split()}
+    codes = {code for code, unit in units.items() if unit and unit.currencies == {code}}
+    codes = codes or getattr(unit_of(series_unit(header)), "currencies", codes)
+    return "" if currency in ("", *codes) else " or ".join(sorted(codes))
 
 
 def _retail_terms(table: SourceTable) -> list[Term]:
@@ -226,10 +223,8 @@ def _market_column(table: SourceTable, currency: str) -> int:
     ] or list(words)
     for preferred in ("day ahead", rf"\b{re.escape(currency.casefold())}\b"):
         candidates = [p for p in candidates if re.search(preferred, words[p])] or candidates
-    is_foreign = all(
-        currency not in (_currencies(table.numeric[p]) or {currency}) for p in candidates
-    )
-    if len(candidates) > 1 and not (currency and is_foreign):
+    is_foreign = all(_foreign_currencies(table.numeric[p], currency) for p in candidates)
+    if len(candidates) > 1 and not is_foreign:
         listed = format_names(table.numeric.values())
         problem = f"has several columns that may be the price: {listed}"
         table.reject(table.header_location, problem, price=table.numeric[candidates[0]])
