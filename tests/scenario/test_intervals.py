@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from tests.support.sweep_size import sweep_size
 from veilgrid.errors import ScenarioError
 from veilgrid.scenario.scenario import Scenario
+from veilgrid.scenario.tariff.table import CalendarPrices
 
 FORMS = {
     "iso": "%Y-%m-%dT%H:%M:%S",
@@ -177,3 +178,9 @@ def test_a_download_of_prices_without_a_unit_gets_a_warning_and_the_own_format_n
 def test_a_tariff_in_another_currency_is_rejected_with_that_cause() -> None:
     with pytest.raises(ScenarioError, match="is in SEK, but the currency is EUR"):
         scenario_of("2026-05-04", "time,buy [öre/kWh],sell [öre/kWh]\n00:00,30,8\n")
+
+
+@pytest.mark.parametrize(("header", "cell"), [("days", "Mon-Fri"), ("time", "00:00")])
+def test_a_scenario_notes_that_its_prices_follow_the_calendar(header: str, cell: str) -> None:
+    remarks = scenario_of("2026-05-04", f"{header},buy,sell\n{cell},300,80\n").remarks
+    assert any(isinstance(own, CalendarPrices) for own in remarks) == (header == "days")

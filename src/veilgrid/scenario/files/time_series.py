@@ -17,7 +17,7 @@ from veilgrid.scenario.partial import MEASURED_FILES, PartialScenario
 from veilgrid.scenario.sources.options import LOAD_FILE, TARIFF_FILE, SourceOptions, section_header
 from veilgrid.scenario.sources.reader import SeriesTable, is_auxiliary
 from veilgrid.scenario.sources.table import Request
-from veilgrid.scenario.tariff.table import TariffFile, fixed_prices, open_tariff
+from veilgrid.scenario.tariff.table import CalendarPrices, TariffFile, fixed_prices, open_tariff
 from veilgrid.tables.reader import suggest_name
 from veilgrid.tables.units import format_power
 
@@ -133,6 +133,9 @@ def read_tariff(draft: PartialScenario) -> tuple[Floats, Floats] | None:
     for source, file in draft.sources_of(TARIFF_FILE):
         try:
             tariff = TariffFile(open_tariff(file, source, currency, diagnostics), request)
+            if tariff.is_schedule:
+                problem = "is read as a schedule of weekdays or months"
+                diagnostics.warnings.append(CalendarPrices(file.name, problem))
             table = draft.tables[TARIFF_FILE] = tariff.prices()
             return table.series["buy"].values, table.series["sell"].values
         except InputError as error:

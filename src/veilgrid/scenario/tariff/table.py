@@ -10,7 +10,7 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.errors import InputError
+from veilgrid.errors import InputError, Interpretation
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.series.labels import series_unit
@@ -60,6 +60,10 @@ _NET_METERING: Final = re.compile(r"net ?meter|salder|surplus|excess|überschuss
 
 class BareMarketPrice(Unclear):
     """A warning that a wholesale price is taken for the retail prices of import and feed-in."""
+
+
+class CalendarPrices(Interpretation):
+    """A note that a scenario's prices come from a schedule, so that other days have others."""
 
 
 class AssumedPriceUnit(Unclear):
@@ -112,7 +116,9 @@ class TariffFile:
 
     def __init__(self, table: SourceTable, request: Request) -> None:
         self._request = request
-        if positions := find_schedule(table):
+        positions = find_schedule(table)
+        self.is_schedule = bool(positions)
+        if positions:
             self.table = table.with_rows(table.grid.rows, *positions.values())
             self.spans = read_schedule(table, positions, request.horizon)
         else:
