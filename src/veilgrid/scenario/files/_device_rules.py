@@ -19,7 +19,6 @@ from veilgrid.grid.site_rules import (
 )
 from veilgrid.grid.windows import MINUTES_PER_DAY, Window, windows_in
 from veilgrid.scenario.files._entries import Entry
-from veilgrid.scenario.files._entries import format_series as format_series
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.timestamps import parse_time
 from veilgrid.tables.reader import (
