@@ -43,7 +43,7 @@ _PATTERNS: Final = (
 _FORMS: Final = [re.compile(pattern, re.IGNORECASE) for pattern in _PATTERNS]
 _RANGE: Final = re.compile(
     r"(?![^:\s]+ - \d\d?:)(.+?)\s+(?:-|–|—|bis|to|until)\s+\S.*"
-    r"|((?:\d+\.\d+\.\d+ )?\d\d?:\d\d)\s*[-–]\s*\d\d?:\d\d|(\S+T\S+)/\d{4}\S+"
+    r"|((?:\d+\.\d+\.\d+ )?\d\d?:\d\d)\s*[-–]\s*\d\d?:\d\d|([\d-]+T[\d:.Z+-]+)/\d{4}\S+"
 )
 _ZONE_NAME: Final = re.compile(r"(?<=[+-]\d{4}) (\([^()]*\)|[A-Z]{3,4})$|\[\w+/\w+\]$")
 """The name that JavaScript, Go and Java write after an offset."""

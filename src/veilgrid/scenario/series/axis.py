@@ -59,7 +59,7 @@ _UNKNOWN_ZONE: Final = re.compile(r"[(\[]\s*([A-Z]{1,3}[SD]T)\s*[)\]]")
 _ZONE_TITLE: Final = re.compile(r"time.?zone|zeitzone|tijdzone|\btz\b|\btimes?\b|zeit", re.I)
 _END_OF_DAY: Final = re.compile(r"(^|[ T])24:00")
 _RANGE: Final = re.compile(
-    r"\d\d:\d\d(:\d\d)? ?(-|–|to|bis) ?\d.*\d:\d\d|T\S+/\d|:\d\d[-–]\d\d?:\d\d-"
+    r"\d\d:\d\d(:\d\d)? ?(-|–|to|bis) ?\d.*\d:\d\d|T[\d:.Z+-]+/\d|:\d\d[-–]\d\d?:\d\d-"
 )
 
 
