@@ -111,12 +111,18 @@ def inputs_text(
     surcharge_per_kwh: float = 0.0,
     unit: str = "",
     vat_percent: float | None = None,
+    schedule: Path | None = None,
 ) -> str:
     """Return a new ``inputs.toml`` that takes the purchase price from a file or URL.
 
-    ``vat_percent`` is the VAT that its prices include, if that is known.
+    ``vat_percent`` is the VAT that its prices include, if that is known. ``schedule`` is the
+    scenario's tariff if that depends on the weekday or month. It is then read for each day.
     """
     buy = ["fixed = true"]
+    sell = "fixed = true  # the scenario's feed-in tariff"
+    if schedule:
+        sell = f"source = {toml_string(str(schedule.absolute()))}"
+        prices = str(schedule) if prices in ("", FIXED_TARIFF) else prices
     if prices != FIXED_TARIFF:
         is_file = prices and not prices.startswith(("http://", "https://"))
         buy = [
@@ -130,7 +136,7 @@ def inputs_text(
     lines = [
         "# Where each day's prices and network limit come from; see `veilgrid help operator`.",
         *("retry_minutes = 30", "", "[buy]", *buy, ""),
-        *("[sell]", "fixed = true  # the scenario's feed-in tariff", ""),
+        *("[sell]", sell, ""),
     ]
     return "\n".join(lines)
 

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, cast, get_args
 from zoneinfo import ZoneInfo, available_timezones
 
 import click
+import numpy as np
 from click.core import ParameterSource
 
 from veilgrid.admin import scaffold
@@ -45,6 +46,7 @@ from veilgrid.cli.deploy._init_questions import (
 from veilgrid.cli.deploy._terms_text import describe_tariff, terms_text
 from veilgrid.cli.deploy.charter import pack_bundles
 from veilgrid.cli.warnings import print_warnings
+from veilgrid.community.daily.sources import Quantity, Source
 from veilgrid.community.deployment_file import (
     COORDINATIONS,
     GROUP_SIZE_MIN,
@@ -66,12 +68,15 @@ from veilgrid.community.settings import (
 )
 from veilgrid.community.state import LOG_BASE
 from veilgrid.errors import Finding, InputError, VeilgridError
+from veilgrid.feeds.sources import take_reading
 from veilgrid.grid.devices import Generator
+from veilgrid.grid.network import Floats
 from veilgrid.home.member_data import SITES_FOLDER, unchanged_folder_notices
 from veilgrid.pki import VALID_DAYS
 from veilgrid.plan.schemes import MPC_SCHEME, uses_mpc
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
+from veilgrid.scenario.tariff.table import CalendarPrices
 
 if TYPE_CHECKING:
     from veilgrid.coordination.neighbour.stopping import Coordination
@@ -440,7 +445,8 @@ def _create(
     if community_price:
         warnings += print_warnings(assumed_decisions(context, given, other_parties))
     surcharge_per_kwh = parse_amount(surcharge, "--surcharge", loaded.currency, per_kwh=True)
-    sources = inputs_text(prices, price_factor, surcharge_per_kwh, price_unit, price_vat)
+    schedule = _tariff_schedule(Path(scenario), loaded) if has_daily_inputs else None
+    sources = inputs_text(prices, price_factor, surcharge_per_kwh, price_unit, price_vat, schedule)
     warnings += print_warnings(unstated_vat(sources, rules["vat_percent"] or 0.0))
     optional: dict[str, object] = {"replans": replans or None, "join_approvals": join_approvals}
     optional |= {"notice_days": notice_days, "contact": contact or None}
@@ -486,6 +492,8 @@ def _create(
         _warn_small_groups(loaded)
     if community_price:
         _show_community(folder, loaded, has_price_source=prices not in ("", FIXED_TARIFF))
+    if schedule:
+        click.echo(f"Prices depend on the weekday or month, so {schedule} is read for each day.")
     return 0
 
 
@@ -751,6 +759,34 @@ def _price_warnings(scenario: Scenario, services: dict[str, Any]) -> list[Findin
     price, rule = parse_community_price(services["community_price"], currency)
     fee = parse_amount(services.get("network_fee", ""), "--network-fee", currency, per_kwh=True)
     return price_warnings(scenario.buy / 1e3, scenario.sell / 1e3, price, rule, fee, currency)
+
+
+def _tariff_schedule(folder: Path, scenario: Scenario) -> Path | None:
+    """Return the scenario's tariff file if its prices depend on the weekday or month.
+
+    A deployment keeps only one day of the scenario, so the file has to be its source of prices.
+
+    Raises
+    ------
+    InputError
+        The file alone does not give the scenario's prices.
+    """
+    remark = next((own for own in scenario.remarks if isinstance(own, CalendarPrices)), None)
+    if remark is None:
+        return None
+    path = folder / remark.where
+    source = Source(source=str(path.absolute()))
+    expected: dict[Quantity, Floats] = {"buy": scenario.buy, "sell": scenario.sell}
+    for quantity, prices in expected.items():
+        reading = take_reading(source, quantity, Path(), scenario, scenario.horizon)
+        if reading.problem or not np.allclose(np.array(reading.values, dtype=float), prices):
+            problem = (
+                "depends on the weekday or month, so a deployment reads it for each day, but it "
+                "does not give the scenario's prices without scenario.toml"
+            )
+            advice = "write the final prices into a CSV file, in columns such as buy [EUR/kWh] and "
+            raise InputError([Finding(remark.where, problem, advice + "sell [EUR/kWh]")])
+    return path
 
 
 def _default_scheme(*, needs_sealed: bool) -> str:
