@@ -26,11 +26,11 @@ def hours(first, days):
     return pd.date_range(first, periods=24 * days, freq="h")
 
 
-def test_a_clock_without_summer_time_keeps_standard_time_if_its_days_are_whole():
-    frame = export(hours("2026-03-27", 5).strftime("%F %R"))
-    assert "read in UTC+01:00" in assert_read(frame, "2026-03-27T00:00:00+01:00")
-    with pytest.raises(InputError, match="daylight saving skips"):  # These may be days in UTC.
-        read(frame[23:].to_csv(index=False), "anna.csv", zone=ZONE)
+def test_a_clock_without_summer_time_leads_to_a_question_because_it_may_be_utc():
+    content = export(hours("2026-03-27", 5).strftime("%F %R")).to_csv(index=False)
+    with pytest.raises(InputError, match="daylight saving skips") as raised:
+        read(content, "anna.csv", zone=ZONE)
+    assert 'time_zone = "UTC+01:00"' in str(raised.value)
 
 
 @pytest.mark.parametrize("forms", [("%d/%m/%Y %R", "%m/%d/%Y %R"), ("%Y-%d-%m %R", "%d.%m.%Y %R")])

@@ -184,7 +184,6 @@ class RowTimes:
         self.form = TimeForm.DATED
         self.is_order_guessed = self.is_edge_open = False
         self.zone = parse_zone(settings.time_zone) or self._stated_zone()
-        self._is_zone_stated = self.zone is not None
         self._walls = self._read_walls(role)
         self.clock = self._walls if self._elapsed is None else self._walls + self._elapsed
         is_range = any(map(_RANGE.search, self._cells[:3]))
@@ -402,8 +401,8 @@ class RowTimes:
             rows = rows[::-1]
         if not self.edge and _ends_its_day(self._walls[rows]).sum() > 1:
             self.edge = "end"
-        if not is_strict and self._elapsed is None:
-            self._infer_clock(rows, is_blank[rows])
+        if self.zone is None and not is_strict and self._elapsed is None:
+            self._infer_clock_changes(rows)
         instants, is_skipped = self._instants(rows)
         steps, step = np.diff(np.unique(instants)), usual_step(instants.round())
         if self.edge != "start" and step >= 15 and _are_last_minutes(self._walls[rows], step):
@@ -445,14 +444,11 @@ class RowTimes:
     def _other_cells(self, row: int) -> list[str]:
         return [cell for i, cell in enumerate(self._grid.rows[row][1]) if i not in self.positions]
 
-    def _infer_clock(self, rows: Integers, is_blank: NDArray[np.bool_]) -> None:
-        """Adopt the zone that explains an export's absent and repeated hours, or their lack.
-
-        Even rows that begin with a day of standard time, and ignore summer time, keep that time.
-        """
-        walls, zone, context, file = self._walls[rows], self.zone, self._context, self._grid.file
-        step = usual_step(walls)
-        is_even = (np.diff(walls + DAY * _ends_its_day(walls)) == step).all()
+    def _infer_clock_changes(self, rows: Integers) -> None:
+        """Adopt the daylight saving rule that explains an export's absent and repeated hours."""
+        walls, context, file = self._walls[rows], self._context, self._grid.file
+        if (np.diff(walls + DAY * _ends_its_day(walls)) == usual_step(walls)).all():
+            return
 
         def count_flaws(zone: tzinfo | None) -> int:
             self.zone = zone
@@ -460,20 +456,12 @@ class RowTimes:
             steps = np.diff(np.sort(instants[~is_skipped]))
             return int(is_skipped.sum() + (steps != usual_step(instants)).sum())
 
-        if zone is None and not is_even:
-            self.zone = min([None, *map(ZoneInfo, DST_ZONES[:4])], key=count_flaws)
-            if self.zone:
-                problem = f"has clock changes like those of {self.zone}, which is taken as its zone"
-                self._warn(file, problem, "name the time zone with --zone")
-                context.file_zones[file], context.is_zone_inferred = self.zone, True
-        elif zone and is_even and walls[0] % DAY <= step and not self._is_zone_stated:
-            for index in np.flatnonzero(self._instants(rows)[1] & ~is_blank)[:1]:
-                standard = _standard_time(walls[index], zone)
-                if standard.utcoffset(None) == moment_of(walls[0], zone).utcoffset():
-                    self.zone = standard
-                    problem = f"has no clock changes, unlike {zone}, and is read in {standard}"
-                    setting = self._settings.advise(file, 'time_zone = "UTC"')
-                    self._warn(file, problem, f"if it is in UTC, {setting}")
+        self.zone = min([None, *map(ZoneInfo, DST_ZONES[:4])], key=count_flaws)
+        if self.zone:
+            problem = f"has clock changes like those of {self.zone}, which is taken as its zone"
+            self._warn(file, problem, "name the time zone with --zone")
+            context.file_zones[file] = self.zone
+            context.is_zone_inferred = True
 
     def _instants(self, rows: Integers) -> tuple[Floats, NDArray[np.bool_]]:
         walls, offsets, zone = self._walls[rows], self._offsets[rows], self.zone or UTC
