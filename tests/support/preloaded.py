@@ -3,20 +3,28 @@
 import gc
 import importlib
 
+from veilgrid.analytics.capacity.tail_bounds import load_libraries
+from veilgrid.coordination.storage_kernel import compile_storage_kernel
 from veilgrid.mpc.session.workload import warm_up
 from veilgrid.runtime.gc_tuning import tune
 from veilgrid.runtime.supervisor.fork_server import load_cached_kernels
 
 tune()
 for name in (
+    "cryptography.x509",
     "prometheus_client",
+    "veilgrid.cli.deploy.up",
+    "veilgrid.report.statements",
     "veilgrid.cli.deploy.node",
     "veilgrid.cli.run",
+    "veilgrid.committee.server.node",
     "veilgrid.lab.resume",
     "veilgrid.node.daily",
     "veilgrid.admin.preflight",
 ):
     importlib.import_module(name)
+compile_storage_kernel()
 load_cached_kernels()
+load_libraries()
 warm_up()
 gc.freeze()

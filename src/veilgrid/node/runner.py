@@ -69,9 +69,11 @@ def running_services(
             server = OpenAdrServer(settings.deployment_path.with_name(INPUTS_FILE))
             build = partial(operator_machine, archive=archive, poll_openadr=server)
         else:
+            from veilgrid.analytics.capacity.tail_bounds import load_libraries
             from veilgrid.mpc.session.workload import warm_up
 
             warm_up()  # Compiling kernels must not count against the timeout of a sum.
+            load_libraries()
             build = party_machine
     if role == "site":
         tasks |= _device_tasks(settings, controller, status, stopped)

@@ -8,14 +8,14 @@ The cumulant generating function (CGF) of the available power is the sum of thos
 Chernoff lower bound on the firm capacity.
 """
 
+import importlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 import numpy as np
-from scipy.interpolate import PchipInterpolator
+import scipy
 from scipy.special import betainc, ndtr, ndtri
-from scipy.stats import binom
 
 from veilgrid.coordination.deterministic_float import round_to_32_bits
 from veilgrid.errors import invariant
@@ -152,7 +152,7 @@ class _Scenario:
         self._powers, self._scores = powers[increasing], scores[increasing]
         self._centre = float(np.mean(slope))
         if len(self._powers) >= 2:
-            self._interpolant = PchipInterpolator(self._powers, self._scores)
+            self._interpolant = scipy.interpolate.PchipInterpolator(self._powers, self._scores)
             score_rises = np.diff(self._scores[[0, 1, -2, -1]])[[0, 2]]
             power_rises = np.diff(self._powers[[0, 1, -2, -1]])[[0, 2]]
             self._slopes = score_rises / power_rises
@@ -290,7 +290,7 @@ def exact_tail(
             available_counts = np.arange(count + 1)
             support, mass = _merge_atoms(
                 np.add.outer(support, available_counts * size),
-                np.outer(mass, binom.pmf(available_counts, count, 1 - p)),
+                np.outer(mass, scipy.stats.binom.pmf(available_counts, count, 1 - p)),
             )
             with np.errstate(divide="ignore"):
                 values[j] += count * np.logaddexp(np.log(p), np.log1p(-p) - candidates * size)
@@ -358,3 +358,9 @@ def normal_quantile(moments: Moments, weights: Floats, shortfall_probability: fl
     mean = float(weights @ moments.mean)
     variance = float(weights @ (moments.variance + moments.mean**2)) - mean**2
     return mean + float(ndtri(shortfall_probability)) * float(np.sqrt(max(variance, 0.0)))
+
+
+def load_libraries() -> None:
+    """Load SciPy's statistics and interpolation now. They take most of a second at first use."""
+    for name in ("scipy.interpolate", "scipy.stats"):
+        importlib.import_module(name)
