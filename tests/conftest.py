@@ -3,19 +3,25 @@
 import gc
 import os
 import re
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
+from threadpoolctl import threadpool_limits
 
+from tests.support.idle_clock import running as running_idle_clock
 from veilgrid.runtime.gc_tuning import tune
 
 _NEEDS_DATA = re.compile(r"beside the checkout|no licence to ship|/shared\b")
+_COSTLY_FOLDERS = ("coordination", "sealed", "simulation", "study")
 
 tune()
 # Several files are tested at a time: threads that wait by spinning would starve the others.
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+threadpool_limits(1, user_api="blas")  # A plugin may have loaded NumPy already.
+# No test cuts the power, so this process need not wait for the disk. Those that it starts do.
+os.fsync = os.fstat
 
 # A failing example prints how to replay it; time is never asserted, so no deadline.
 settings.register_profile(
@@ -26,10 +32,29 @@ settings.register_profile("same", parent=settings.get_profile("default"), derand
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "same"))
 
 
+@pytest.fixture(scope="module")
+def idle_clock(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Let the timeouts of a module's processes run only while all of them wait."""
+    with running_idle_clock(tmp_path_factory.mktemp("idle-clock")):
+        yield
+
+
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Begin with the files that take longest, so that none of them is left for the end."""
-    items.sort(key=lambda item: item.path.parent.name != "e2e")
+    """Begin with the slow files, and spread out those of tests/e2e, which wait much of the time.
+
+    Both processors then stay busy, and only short files are left for the end.
+    """
+    slow = {item.path for item in items if item.get_closest_marker("slow")}
+    files = sorted(
+        dict.fromkeys(item.path for item in items),
+        key=lambda path: path not in slow and path.parent.name not in _COSTLY_FOLDERS,
+    )
+    waiting = [path for path in files if path.parent.name == "e2e"]
+    computing = [path for path in files if path.parent.name != "e2e"]
+    rank = {path: number for number, path in enumerate(computing)}
+    rank |= {path: 2 * number - 0.5 for number, path in enumerate(waiting)}
+    items.sort(key=lambda item: rank[item.path])
 
 
 def _fail_if_skipped(report: pytest.TestReport | pytest.CollectReport) -> None:

@@ -13,6 +13,7 @@ from pathlib import Path
 import click
 import pytest
 
+from tests.support.waiting import TIMEOUT_S
 from veilgrid.cli import _COMMANDS, _SECTIONS, _SUMMARIES, cli
 
 ROOT = Path(__file__).parents[1]
@@ -188,7 +189,7 @@ def test_every_section_is_cited_by_the_code_that_it_governs(page: str) -> None:
 def _tracked() -> list[Path]:
     try:
         done = subprocess.run(
-            ["git", "ls-files", "-z"], cwd=ROOT, capture_output=True, check=True, timeout=30
+            ["git", "ls-files", "-z"], cwd=ROOT, capture_output=True, check=True, timeout=TIMEOUT_S
         )
     except (OSError, subprocess.SubprocessError):
         pytest.skip("not a git checkout")
@@ -319,3 +320,63 @@ def test_no_folder_has_more_than_22_modules() -> None:
     """A folder holds one topic, so that a file can be found by its name."""
     counts = Counter(_name(path.parent) for path in MODULES)
     assert {folder: count for folder, count in counts.items() if count > 22} == {}
+
+
+WAITING_MODULES = ("support/waiting.py", "support/idle_clock.py")
+WAITS = re.compile(r"(wait|timeout)\w*|settimeout|join|communicate|create_connection")
+SHORT_LIMITS = re.compile(
+    r"""(--linger|--patience|--window)", \d|(patience_s=|set_patience\(|timeout_ns=)\d|Timeouts\("""
+)
+
+
+@cache
+def _test_code() -> list[Path]:
+    """Return the test modules and the support code that they import; campaigns may keep time."""
+    tests = ROOT / "tests"
+    found = {*tests.rglob("test_*.py"), *tests.rglob("conftest.py")}
+    pending = list(found)
+    while pending:
+        text = pending.pop().read_text(encoding="utf-8")
+        for name in re.findall(r"^from tests\.support(?:\.| import )(\w+)", text, re.MULTILINE):
+            if (path := tests / "support" / f"{name}.py") not in found:
+                found.add(path)
+                pending.append(path)
+    return sorted(found - {tests / name for name in WAITING_MODULES})
+
+
+def _is_duration(node: ast.AST) -> bool:
+    return isinstance(node, ast.Constant) and type(node.value) in (int, float) and node.value > 0
+
+
+def _depends_on_time(node: ast.AST) -> bool:
+    """Return whether a node sleeps, sets a time limit of its own, or races with the clock."""
+    match node:
+        case ast.Call(ast.Attribute(attr=name) | ast.Name(name), arguments, keywords):
+            if name == "sleep":
+                return ast.unparse(arguments[0]) != "0"
+            limits = [keyword.value for keyword in keywords if keyword.arg == "timeout"]
+            if WAITS.fullmatch(name):
+                limits += arguments[-1:]
+            return any(map(_is_duration, limits))
+        case ast.Assign([ast.Name("TIMEOUT_S")]):
+            return True
+        case ast.Compare(left, [ast.Lt() | ast.LtE()]):  # A busy machine makes it false.
+            return bool(re.match(r"time\.(monotonic|perf_counter)\(", ast.unparse(left)))
+    return False
+
+
+def test_tests_wait_for_events_and_never_for_durations() -> None:
+    """A duration that suffices here fails on a busy machine; use tests/support/waiting.py."""
+    hint = re.compile(r"sleep|wait|(?i:timeout)|join\(\d|communicate|_connection|time\.")
+    paths = [path for path in _test_code() if hint.search(path.read_text(encoding="utf-8"))]
+    assert len(paths) > 50, "the pattern still finds tests"
+    found = [f"{_name(p)}:{n.lineno}" for p in paths for n in _nodes(p) if _depends_on_time(n)]
+    assert found == []
+
+
+def test_short_timeouts_of_real_processes_run_on_the_idle_clock() -> None:
+    """On the real clock they would also expire for a process that a busy machine holds up."""
+    texts = {path.name: path.read_text("utf-8") for path in (ROOT / "tests" / "e2e").glob("*.py")}
+    limited = {name for name, text in texts.items() if SHORT_LIMITS.search(text)}
+    assert len(limited) > 5, "the pattern still finds timeouts"
+    assert [name for name in limited if '"idle_clock"' not in texts[name]] == []

@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from tests.support.waiting import TIMEOUT_S
 from veilgrid import open_scenario, plan_day
 from veilgrid.control.site.merit_order import _CHARGE_LEVELS, _DISCHARGE_LEVELS
 from veilgrid.coordination.storage_kernel import compile_storage_kernel, solve_storage
@@ -76,7 +77,11 @@ def test_a_small_run_imports_neither_a_compiler_nor_other_schemes() -> None:
         "print(json.dumps(list(sys.modules)))"
     )
     done = subprocess.run(
-        [sys.executable, "-c", program], capture_output=True, text=True, timeout=300, check=False
+        [sys.executable, "-c", program],
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
+        check=False,
     )
     assert done.returncode == 0, done.stderr
     assert set(json.loads(done.stdout.splitlines()[-1])).isdisjoint(UNNEEDED)
@@ -96,7 +101,11 @@ def test_the_processes_of_a_member_do_not_import_large_libraries_that_they_do_no
 ) -> None:
     program = f"import sys, veilgrid.{module}; print(*sys.modules)"
     done = subprocess.run(
-        [sys.executable, "-c", program], capture_output=True, text=True, timeout=300, check=True
+        [sys.executable, "-c", program],
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
+        check=True,
     )
     assert unneeded.isdisjoint(done.stdout.split())
 

@@ -4,7 +4,6 @@ import json
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ from click.testing import CliRunner
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.waiting import pause
 from veilgrid.analytics.market.store import MarketHistory
 from veilgrid.analytics.reputation.store import RoundHistory
 from veilgrid.cli.analytics.market import market
@@ -194,13 +194,13 @@ with MarketHistory(sys.argv[1]) as history:
 def test_killed_at_any_moment_the_weights_are_those_of_one_whole_round(tmp_path: Path) -> None:
     """After SIGKILL during a write, weights, members and flags agree and no number is reused."""
     path, completed = tmp_path / "h.sqlite", 0
-    for pause in (0.0, 0.011, 0.023, 0.037, 0.05):
+    for delay_s in (0.0, 0.011, 0.023, 0.037, 0.05):
         writer = subprocess.Popen(
             [sys.executable, "-c", _WRITER, str(path)], stdout=subprocess.PIPE, text=True
         )
         assert writer.stdout is not None
         numbers = [int(writer.stdout.readline())]
-        time.sleep(pause)
+        pause(delay_s)
         writer.send_signal(signal.SIGKILL)
         numbers += [int(line) for line in writer.stdout.read().split()]
         writer.wait()

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.waiting import TIMEOUT_S
 from veilgrid.analytics.dp.accountant import Charge
 from veilgrid.analytics.dp.budget import BudgetFile, open_budget
 from veilgrid.errors import InputError, RunAborted, SetupError
@@ -209,7 +210,7 @@ def test_two_processes_share_one_budget(tmp_path: Path) -> None:
         )
         for name in "ab"
     ]
-    outputs = [json.loads(child.communicate(timeout=120)[0]) for child in children]
+    outputs = [json.loads(child.communicate(timeout=TIMEOUT_S)[0]) for child in children]
     assert outputs[0]["told"] == outputs[1]["told"]
     assert outputs[0]["own"] + outputs[1]["own"] == spent(path, "day")
     assert "refused" in outputs[0]["told"].values()

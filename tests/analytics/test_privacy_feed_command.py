@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from tests.support.waiting import TIMEOUT_S
 from veilgrid.analytics.dp import run_continual
 from veilgrid.analytics.dp.accountant import compose_charges
 from veilgrid.analytics.dp.budget import open_budget
@@ -216,7 +217,7 @@ def test_a_process_killed_between_reserving_and_releasing_is_counted(
         [sys.executable, "-c", _KILLED, "aggregate", str(path), *more],
         capture_output=True,
         check=False,
-        timeout=120,
+        timeout=TIMEOUT_S,
     )
     assert child.returncode == -9
     assert child.stdout == b""

@@ -11,6 +11,7 @@ from click.testing import CliRunner
 
 from tests.support.command import call, parsed
 from tests.support.sealed_days import small
+from tests.support.waiting import TIMEOUT_S
 from veilgrid.cli import cli
 from veilgrid.scenario.folders import open_scenario, save_scenario
 
@@ -54,7 +55,7 @@ def test_a_warning_is_printed_once_on_stderr_and_included_in_the_json(
 @pytest.mark.slow
 def test_a_deployment_prints_warnings_before_it_starts(odd_scenario) -> None:
     command = [sys.executable, "-m", "veilgrid", "up", str(odd_scenario), "--json", "--sites", "1"]
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=300)
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=TIMEOUT_S)
     assert done.stderr.count(UNKNOWN_COLUMN) == 1
     assert UNKNOWN_COLUMN in json.loads(done.stdout)["remarks"][0]
 
@@ -93,7 +94,7 @@ def test_days_are_not_rehearsed_without_a_gate_closure(odd_scenario, tmp_path) -
     assert result.exit_code == 0
     for arguments in (["node", folder / "nodes" / "operator.toml"], ["up", odd_scenario]):
         command = [sys.executable, "-m", "veilgrid", *arguments, "--rehearse", "2"]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=60)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
         assert (done.returncode, "--rehearse" in done.stderr) == (2, True)
 
 

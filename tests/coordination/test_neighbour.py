@@ -21,7 +21,7 @@ from veilgrid.coordination.neighbour.in_memory import plan_between_neighbours
 from veilgrid.coordination.neighbour.line_limits import clip_to_limits, overload
 from veilgrid.coordination.neighbour.site_data import Line
 from veilgrid.coordination.neighbour.stopping import NeighbourSettings
-from veilgrid.coordination.outcome import Interrupted, Progress, RunStatus
+from veilgrid.coordination.outcome import CoordinationResult, Interrupted, Progress, RunStatus
 from veilgrid.coordination.public.float_bytes import decode_checked_doubles
 from veilgrid.errors import InputError
 from veilgrid.grid.devices import Battery, Generator
@@ -56,11 +56,23 @@ def sunny(scenario: Scenario, factor: float) -> Scenario:
     return replace(scenario, devices=devices)
 
 
+@pytest.fixture(scope="module")
+def tight() -> tuple[Scenario, CoordinationResult]:
+    """A published day whose voltage limits bind, and its plan with the default settings."""
+    scenario = tightened(yingkou("09"), 3.0, 0.94, 1.05)
+    return scenario, plan_between_neighbours(scenario.day(), Limits.of(scenario.network))
+
+
 def gap(scenario: Scenario, **options: object) -> tuple[float, int]:
+    """Plan a day, and return what `gap_of` does."""
+    day, limits = scenario.day(), Limits.of(scenario.network)
+    return gap_of(scenario, plan_between_neighbours(day, limits, NeighbourSettings(**options)))
+
+
+def gap_of(scenario: Scenario, outcome: CoordinationResult) -> tuple[float, int]:
     """Return the relative optimality gap and the iteration count, after checking the limits."""
     day, limits = scenario.day(), Limits.of(scenario.network)
     best = plan_central(day, limits)
-    outcome = plan_between_neighbours(day, limits, NeighbourSettings(**options))
     assert outcome.status is RunStatus.CONVERGED
     assert limits.excess(day.flows(outcome.setpoints)).max() <= 1e-6
     optimum = day.cost(best.setpoints)
@@ -80,9 +92,9 @@ def test_published_days_are_planned_at_the_optimum(day: str) -> None:
     np.testing.assert_allclose(outcome.price_p, np.tile(model.buy, (60, 1)), atol=0.05)
 
 
-def test_binding_voltage_limits_are_met_at_the_optimum() -> None:
-    scenario = tightened(yingkou("09"), 3.0, 0.94, 1.05)
-    above, iterations = gap(scenario)
+def test_binding_voltage_limits_are_met_at_the_optimum(tight) -> None:
+    scenario, outcome = tight
+    above, iterations = gap_of(scenario, outcome)
     assert abs(above) <= 1e-4
     assert iterations <= 60
     above, iterations = gap(scenario, gap_max=1e-5)
@@ -109,9 +121,9 @@ def test_export_and_curtailment_are_found() -> None:
 
 
 @pytest.mark.parametrize(("factor", "base"), [(7.3, 1.0), (1.0, 10.0)])
-def test_convergence_does_not_depend_on_units(factor: float, base: float) -> None:
+def test_convergence_does_not_depend_on_units(factor: float, base: float, tight) -> None:
     """Penalties and tolerances follow the day's own price and power."""
-    plain = tightened(yingkou("09"), 3.0, 0.94, 1.05)
+    plain, first = tight
     ratio = base / plain.network.base_mva
     branches = tuple(
         replace(
@@ -139,7 +151,7 @@ def test_convergence_does_not_depend_on_units(factor: float, base: float) -> Non
         buy=plain.buy * factor,
         sell=plain.sell * factor,
     )
-    first, second = (plan_between_neighbours(s.day(), Limits.of(s.network)) for s in (plain, other))
+    second = plan_between_neighbours(other.day(), Limits.of(other.network))
     assert first.status is second.status is RunStatus.CONVERGED
     assert abs(first.iteration_count - second.iteration_count) <= 5
     assert second.history[-1].cost == pytest.approx(factor * first.history[-1].cost, rel=1e-4)
@@ -176,10 +188,9 @@ def test_prices_are_those_of_the_optimum() -> None:
     np.testing.assert_allclose(outcome.price_q, best.price_q, atol=0.01 * float(day.buy.max()))
 
 
-def test_a_warm_start_does_no_harm() -> None:
-    scenario = tightened(yingkou("09"), 3.0, 0.94, 1.05)
+def test_a_warm_start_does_no_harm(tight) -> None:
+    scenario, first = tight
     day, limits = scenario.day(), Limits.of(scenario.network)
-    first = plan_between_neighbours(day, limits)
     second = plan_between_neighbours(day, limits, start=first.warm)
     assert second.status is RunStatus.CONVERGED
     assert second.iteration_count <= first.iteration_count + 5

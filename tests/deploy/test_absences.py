@@ -11,6 +11,8 @@ import pytest
 
 from tests.deploy.test_serve import Owner, hosts, part, settings  # noqa: F401 - hosts is a fixture
 from tests.support.community import OPTIONS, PARTIES, Community
+from tests.support.idle_clock import run_on_idle_loop
+from tests.support.waiting import TIMEOUT_S
 from veilgrid.community.daily.ports import PlanningJob
 from veilgrid.community.daily.stored_plan import StoredSite
 from veilgrid.community.gate_closure import PlanningRun
@@ -39,9 +41,9 @@ def test_parties_start_without_a_site_after_the_grace_period(hosts: dict[str, Pa
             serve(settings(hosts, node), day, replace(owner.manners(86_400), grace_s=0.2))
             for node, owner in zip(hosts, owners, strict=True)
         ]
-        return await asyncio.wait_for(asyncio.gather(*runs), 120)
+        return await asyncio.wait_for(asyncio.gather(*runs), TIMEOUT_S)
 
-    assert asyncio.run(main()) == [(True, False)] * 3
+    assert run_on_idle_loop(main()) == [(True, False)] * 3
     assert all("continuing without site-1" in owner.lines for owner in owners)
 
 
@@ -88,7 +90,10 @@ def test_an_infeasible_run_replaces_a_standalone_plan_but_no_joint_plan(
 def test_a_planning_run_outlives_a_restart_of_the_machine() -> None:
     threads, release, runs, stale = _PlanningThreads(), threading.Event(), [], []
     job = "planning", PlanningJob("plan", RUN.run_id)
-    effects = [Compute(job, lambda: (runs.append(1), release.wait(60))[1]), Compute("bill", int)]
+    effects = [
+        Compute(job, lambda: (runs.append(1), release.wait(TIMEOUT_S))[1]),
+        Compute("bill", int),
+    ]
     machine = SimpleNamespace(handle=lambda _: effects)
 
     async def main() -> Computed:
@@ -97,7 +102,7 @@ def test_a_planning_run_outlives_a_restart_of_the_machine() -> None:
             threads.attach(machine, post)
             assert threads.handle(TimerFired(START)) == effects[1:]
         release.set()
-        return await asyncio.wait_for(results.get(), 60)
+        return await asyncio.wait_for(results.get(), TIMEOUT_S)
 
     assert (asyncio.run(main()), runs, stale) == (Computed(job, True), [1], [])
 

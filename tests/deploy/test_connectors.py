@@ -3,7 +3,6 @@
 import contextlib
 import json
 import shutil
-import time
 from collections.abc import Callable, Iterator
 from datetime import date, datetime
 from pathlib import Path
@@ -25,6 +24,7 @@ from tests.support.connected_home import (
 )
 from tests.support.connector_mocks import EvccMock
 from tests.support.mock_server import Clock
+from tests.support.waiting import wait_until
 from veilgrid.cli.deploy.connect import connect
 from veilgrid.community.settings import Settings
 from veilgrid.control.clearing import BUY_POSITION, CURVE_LENGTH, SELL_POSITION
@@ -330,16 +330,18 @@ def test_a_meter_that_fails_in_evcc_has_no_value(member, evcc, open_session, met
     connect_evcc(settings, SetupRequest(url=evcc.url, battery_kw=5.0, is_controlling=True))
     session = open_session(settings)
     assert key in session.read(evcc.clock())
-    evcc.broken, deadline = {meter}, time.monotonic() + 60
-    while key in (values := session.read(evcc.clock())):  # The error takes another connection.
+
+    def read_later() -> dict:
+        values = session.read(evcc.clock())
         evcc.clock.now_s += 10
-        assert time.monotonic() < deadline
-    assert len(values) == (2 if meter == "battery" else 3)
+        return values
+
+    evcc.broken = {meter}
+    wait_until(lambda: key not in read_later())  # The error takes another connection.
+    assert len(session.read(evcc.clock())) == (2 if meter == "battery" else 3)
     assert "evcc has no reading of" in str(session.problems[0])
     evcc.broken = set()
-    while key not in session.read(evcc.clock()):
-        evcc.clock.now_s += 10
-        assert time.monotonic() < deadline
+    wait_until(lambda: key in read_later())
 
 
 @pytest.mark.parametrize(("rates", "is_warned"), [("", False), ([], False), ("status: 503", True)])

@@ -29,6 +29,7 @@ from tests.support.connected_home import (
 )
 from tests.support.home_assistant_mock import TOKEN, HomeAssistantMock
 from tests.support.mock_server import Clock
+from tests.support.waiting import wait_until
 from veilgrid.cli.deploy.connect import connect
 from veilgrid.community.daily.calendar import horizon_on
 from veilgrid.community.state import CONNECTION
@@ -148,9 +149,7 @@ def test_one_command_connects_a_new_member_and_shows_the_token_nowhere(member, h
     assert "soc sensor.level, commands: power, watchdog automation." in output
     settings = settings_of(member)
     with running_services(settings, member / "plans", lambda *_: {}, ServiceStatus()):
-        deadline = time.monotonic() + 60
-        while load_report(settings) is None and time.monotonic() < deadline:
-            time.sleep(0.05)
+        wait_until(lambda: load_report(settings) is not None)
         output += veilgrid("status", member, group=connect)
     assert "grid_kw 0" in output
     assert "kw 0.8, soc_percent 80" in output

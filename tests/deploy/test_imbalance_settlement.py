@@ -8,6 +8,7 @@ import msgspec
 import numpy as np
 import pytest
 
+from tests.support.waiting import TIMEOUT_S
 from veilgrid.admin import scaffold
 from veilgrid.community.gate_closure import PlanningRun
 from veilgrid.community.settings import read_settings
@@ -107,11 +108,11 @@ def test_readings_are_settled_while_the_process_is_busy(site, tmp_path, monkeypa
         return site
 
     with settling_in_background(read, lambda _: tmp_path):
-        assert polls.acquire(timeout=60)
+        assert polls.acquire(timeout=TIMEOUT_S)
         write_readings(site, "readings.csv", lambda _: 0.3)
         while polls.acquire(blocking=False):
             pass
-        assert polls.acquire(timeout=60)
+        assert polls.acquire(timeout=TIMEOUT_S)
     result = json.loads((tmp_path / DAY / "site-1.settled.json").read_text())
     assert result["sites"][-1]["metered_mwh"] == pytest.approx(7.2)
     assert "states no unit and is read in MW" in result["remarks"][-1]

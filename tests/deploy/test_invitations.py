@@ -17,6 +17,7 @@ import pytest
 from tests.support.changing_community import ChangingCommunity, create_hosts
 from tests.support.community import veilgrid
 from tests.support.log_world import LogWorld, entry, settings_of
+from tests.support.waiting import MOMENT_S
 from veilgrid.admin.enrolment import make_request, privacy_losses, write_bundles
 from veilgrid.admin.founding import founding_record
 from veilgrid.admin.members.admission import (
@@ -200,7 +201,7 @@ def test_an_invitation_waits_for_a_join_that_is_in_progress(community: ChangingC
     inviting = threading.Thread(target=invite_members, args=arguments)
     with lock_issued(community.dso):
         inviting.start()
-        inviting.join(1.0)
+        inviting.join(MOMENT_S)
         assert load_issued(community.dso, "cleo") is None
     inviting.join()
     assert load_issued(community.dso, "cleo").buses == ("home-2",)

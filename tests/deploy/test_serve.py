@@ -12,6 +12,8 @@ import msgspec
 import pytest
 
 from tests.support.free_ports import free_ports
+from tests.support.idle_clock import run_on_idle_loop
+from tests.support.waiting import TIMEOUT_S, pause_task
 from veilgrid.admin import scaffold
 from veilgrid.community.settings import Settings, read_settings
 from veilgrid.errors import RunMismatch, SetupError, Unreachable
@@ -100,7 +102,7 @@ def together(
     owners = [Owner() for _ in homes]
 
     async def begun(node: str, day: str, owner: Owner, after_s: float) -> tuple[bool, bool]:
-        await asyncio.sleep(after_s)
+        await pause_task(after_s)
         return await serve(settings(homes, node), part(day), owner.manners(wait_s))
 
     async def main() -> list[Any]:
@@ -108,7 +110,7 @@ def together(
         runs = map(begun, homes, days, owners, after)
         return await asyncio.gather(*runs, return_exceptions=True)
 
-    return asyncio.run(main()), owners
+    return run_on_idle_loop(main()), owners
 
 
 @pytest.mark.parametrize("late_s", [0.0, 1.0])
@@ -119,7 +121,7 @@ def test_a_process_with_old_files_has_no_plan_and_is_reported_by_all(
 
     It must stay until every peer has learnt that, including those that connect late.
     """
-    codes, owners = together(hosts, ["day"] * 3, 20)
+    codes, owners = together(hosts, ["day"] * 3, TIMEOUT_S)
     assert codes == [(True, False)] * 3
     assert [owner.outcomes for owner in owners] == [[Ended("done")]] * 3
     codes, owners = together(hosts, ["day run 2", "day run 2", "day"], 3, (0, late_s, 0))
@@ -136,8 +138,8 @@ def test_a_process_with_old_files_has_no_plan_and_is_reported_by_all(
 def test_a_restart_after_the_end_reports_the_result_without_waiting(
     hosts: dict[str, Path],
 ) -> None:
-    assert together(hosts, ["day"] * 3, 20)[0] == [(True, False)] * 3
-    codes, (owner,) = together({"party-2": hosts["party-2"]}, ["day"], 20)
+    assert together(hosts, ["day"] * 3, TIMEOUT_S)[0] == [(True, False)] * 3
+    codes, (owner,) = together({"party-2": hosts["party-2"]}, ["day"], TIMEOUT_S)
     assert codes == [(True, False)]
     assert owner.outcomes == [Ended("done")]
 
@@ -154,7 +156,7 @@ def test_health_and_metrics_report_missing_peers(hosts: dict[str, Path]) -> None
         owner.board.record_day_end(is_planned=True)
         assert query_health(server.address)[0]
 
-        connection = http.client.HTTPConnection(server.address, timeout=10)
+        connection = http.client.HTTPConnection(server.address, timeout=TIMEOUT_S)
         connection.request("GET", "/metrics")
         text = connection.getresponse().read().decode()
         connection.close()

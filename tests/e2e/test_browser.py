@@ -21,6 +21,7 @@ from tests.support.home_assistant_mock import TOKEN as ACCESS_TOKEN
 from tests.support.home_assistant_mock import HomeAssistantMock
 from tests.support.mock_server import Clock
 from tests.support.running_community import NOW_S, RunningCommunity
+from tests.support.waiting import TIMEOUT_S
 from tests.support.web_client import TOKEN
 from veilgrid.admin.members.host import Host
 from veilgrid.cli.serve import job_command
@@ -254,6 +255,6 @@ def test_from_an_invitation_to_the_first_command_with_one_command(
         user.follow("Pause control")
         user.wait(lambda: mock.state("select.mode") == "Auto")
         process.terminate()
-        assert process.wait(60) == 0
+        assert process.wait(TIMEOUT_S) == 0
     log = member.log.read_text()
     assert not [word for word in (ACCESS_TOKEN, member.token, "vg1_", "Traceback") if word in log]

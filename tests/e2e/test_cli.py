@@ -11,13 +11,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.waiting import TIMEOUT_S
 from veilgrid.grid.ac_power_flow import check_ac_limits
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY
 
 SCRIPT = Path(sys.executable).parent / "veilgrid"
 LONG = ("simbench-rural-2016-07-18", "--coordination", "published")
-TIMEOUT_S = 300.0
 
 
 @contextmanager

@@ -12,7 +12,6 @@ import socket
 import ssl
 import subprocess
 import sys
-import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
@@ -27,6 +26,7 @@ from click.testing import CliRunner
 
 from tests.support.forked_command import ForkedCommand
 from tests.support.free_ports import free_ports
+from tests.support.waiting import MOMENT_S, TIMEOUT_S, pause, wait_until
 from veilgrid.cli import cli
 from veilgrid.committee.messages import CoordinatorRecord, PartyRecord
 from veilgrid.community.settings import read_settings
@@ -41,7 +41,7 @@ from veilgrid.source.sender import Result, Sender, leave_committee, read_invitat
 
 COUNT = 30
 EVERY_S = 3
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("idle_clock")]
 MARKED = 77.14321
 NODES = {"dso": ("coordinator", "party-1"), "coop": ("coop-party",), "third": ("third-party",)}
 
@@ -105,11 +105,8 @@ class Street:
     def last(self) -> int:
         return max([figure["round"] for figure in self.figures()], default=0)
 
-    def wait(self, condition: Callable[[], bool], seconds: float = 240.0) -> None:
-        deadline = time.monotonic() + seconds
-        while not condition():
-            assert time.monotonic() < deadline, self.logs()
-            time.sleep(0.05)
+    def wait(self, condition: Callable[[], bool]) -> None:
+        wait_until(condition, self.logs)
 
     def logs(self) -> str:
         return "\n".join(path.read_text()[-3000:] for path in self.folder.glob("*.log"))
@@ -121,7 +118,7 @@ class Street:
 
 
 @pytest.fixture(scope="module")
-def street(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Street]:
+def street(tmp_path_factory: pytest.TempPathFactory, idle_clock: None) -> Iterator[Street]:
     running = Street(tmp_path_factory.mktemp("street"))
     running.set_up()
     try:
@@ -143,7 +140,7 @@ def send_readings(
         for index, value in enumerate(values):
             result = None
             while result is None:
-                offer = sender.wait_for_round(240)
+                offer = sender.wait_for_round(TIMEOUT_S)
                 if index == late_in:
                     street.wait(lambda last=offer.announcement.number: street.last() >= last)
                 result = sender.send(offer, value)
@@ -209,7 +206,7 @@ def test_each_figure_is_numpys_on_the_readings_that_counted(street: Street) -> N
 def test_a_party_that_is_killed_and_comes_back_does_not_stop_the_rounds(street: Street) -> None:
     street.wait(lambda: bool(street.figures()))
     street.processes["coop-party"].kill()
-    time.sleep(1)
+    pause(1)
     street.start("coop-party")
     rounds = send_together(street, range(2, 10), 2, seed=2)
     street.wait(lambda: {figure["round"] for figure in street.figures("coop-party")} >= set(rounds))
@@ -292,10 +289,12 @@ def test_a_reading_is_found_in_no_file_but_its_sources(street: Street, tmp_path:
     meter.write_text(f"time,kw\n12:00,{MARKED}\n")
     command_line = [*client, str(invitation), "--follow", str(meter), "--rounds", "1", "--json"]
     with ThreadPoolExecutor(2) as pool:
-        sending = pool.submit(subprocess.run, command_line, capture_output=True, timeout=120)
+        sending = pool.submit(subprocess.run, command_line, capture_output=True, timeout=TIMEOUT_S)
 
         def keep_fresh() -> None:
-            while not wait([sending], 0.5).done:  # The client drops the reading of a stopped meter.
+            while not wait(
+                [sending], MOMENT_S
+            ).done:  # The client drops the reading of a stopped meter.
                 meter.touch()
 
         pool.submit(keep_fresh)
@@ -353,7 +352,7 @@ def test_an_unknown_source_is_rejected_at_once(street: Street, tmp_path: Path) -
         Sender(other, tmp_path / "other.source", lambda _: None) as sender,
         pytest.raises(Exception, match="meter-99 is not a source of this committee"),
     ):
-        sender.wait_for_round(30)
+        sender.wait_for_round(TIMEOUT_S)
     with (
         Sender(invitation, tmp_path / "one.source", lambda _: None),
         pytest.raises(SetupError, match="in use by another process"),
@@ -364,7 +363,7 @@ def test_an_unknown_source_is_rejected_at_once(street: Street, tmp_path: Path) -
 def test_a_connection_with_endless_headers_is_closed(street: Street) -> None:
     street.wait(lambda: bool(street.figures()))
     invitation = read_invitation(street.invitation(0))
-    plain = socket.create_connection((invitation.host, invitation.port), timeout=60)
+    plain = socket.create_connection((invitation.host, invitation.port), timeout=TIMEOUT_S)
     with anonymous_client_context(invitation.authority).wrap_socket(plain) as line:
         line.sendall(b"GET /questions HTTP/1.1\r\nLong: ")
         with pytest.raises((ConnectionError, ssl.SSLError)):

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.committee_sum import LAYOUT, mailbox_of, program_of
+from tests.support.waiting import TIMEOUT_S
 from veilgrid.analytics.aggregate import program
 from veilgrid.analytics.aggregate.query import AggregateSpec, Source
 from veilgrid.analytics.local_committee import Gateways, make_portable_program
@@ -31,6 +32,8 @@ from veilgrid.runtime.journal import _FILE_HEADER_LENGTH as EMPTY_JOURNAL
 from veilgrid.runtime.simulator import canary_encodings
 from veilgrid.runtime.supervisor.deployment import Deployment
 from veilgrid.runtime.supervisor.spec import ProcessSpec
+
+pytestmark = pytest.mark.usefixtures("idle_clock")
 
 PATHS = [Path(__file__).parents[2]]
 SECRETS = {"ada": 771_234_567, "bob": 772_345_678, "eve": 773_456_789}
@@ -64,7 +67,9 @@ def run_round(
     with Deployment(specs, import_paths=PATHS, folder=folder) as deployment:
         deployment.start()
         disturb(deployment)
-        is_in_time = deployment.wait_until(lambda: bool(deployment.outcomes(COORDINATOR)), 90)
+        is_in_time = deployment.wait_until(
+            lambda: bool(deployment.outcomes(COORDINATOR)), TIMEOUT_S
+        )
         assert is_in_time, "the coordinator ends"
         results = deployment.stop(Outcome | CommitteeReport | str)
     report = next(
@@ -117,7 +122,7 @@ def test_a_killed_party_that_is_started_again_is_back_for_the_next_round(tmp_pat
         return any(path.stat().st_size > EMPTY_JOURNAL for path in folder.rglob(f"{P2}.journal"))
 
     def kill_and_restart(deployment: Deployment) -> None:
-        assert deployment.wait_until(has_entered, 60)
+        assert deployment.wait_until(has_entered, TIMEOUT_S)
         deployment.kill(P2)
         deployment.restart(P2)
 

@@ -6,9 +6,7 @@ and close as soon as all sources have sent, so the results do not depend on the 
 
 import contextlib
 import json
-import os
 import shutil
-import signal
 import subprocess
 import sys
 import threading
@@ -25,8 +23,11 @@ import pytest
 from paho.mqtt import client as mqtt
 from paho.mqtt.enums import CallbackAPIVersion
 
+from tests.e2e.test_device_link import PROGRAM, mosquitto
 from tests.support.community import veilgrid
+from tests.support.forked_command import ForkedCommand, run_with_forked_nodes
 from tests.support.free_ports import free_ports
+from tests.support.waiting import PATIENCE_S, TIMEOUT_S, pause, wait_until
 from veilgrid.analytics.inputs.orders import read_orders
 from veilgrid.analytics.inputs.table import open_table
 from veilgrid.analytics.market.run import clear_round
@@ -34,16 +35,16 @@ from veilgrid.committee.messages import CoordinatorRecord, PartyRecord
 from veilgrid.committee.multiplexer import QueryRecord
 from veilgrid.community.settings import read_settings
 from veilgrid.errors import InputError, SetupError
+from veilgrid.feeds.mqtt import Broker
 from veilgrid.node.health import query_health
 from veilgrid.node.serve import journal_path
 from veilgrid.runtime.codec import Codec
 from veilgrid.runtime.journal import Journal
 from veilgrid.runtime.simulator import canary_encodings
 
-BROKER = shutil.which("mosquitto", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
 VEILGRID = [sys.executable, "-m", "veilgrid"]
 MARKED, TOKEN = 7.714321, "token-of-the-meter"
-ROUNDS, TIMEOUT_S = 3, 300
+ROUNDS = 3
 ORDERS = {
     "meter-1": ("sell", 4.25, 90.0),
     "meter-2": ("buy", 3.5, 120.0),
@@ -53,7 +54,7 @@ READINGS = {"meter-0": MARKED, "meter-1": -2.5, "meter-2": 3.25}
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(BROKER is None, reason="needs the broker mosquitto (apt-get install it)"),
+    pytest.mark.skipif(PROGRAM is None, reason="needs the broker mosquitto (apt-get install it)"),
 ]
 
 
@@ -86,28 +87,21 @@ def meter() -> Iterator[str]:
 @pytest.fixture
 def broker(tmp_path: Path) -> Iterator[mqtt.Client]:
     """A broker, and a client that records what the committee publishes."""
-    port = free_ports(1)
-    settings = tmp_path / "mosquitto.conf"
-    settings.write_text(f"listener {port} 127.0.0.1\nallow_anonymous true\n")
-    assert BROKER is not None
-    process = subprocess.Popen([BROKER, "-c", settings], stderr=subprocess.DEVNULL)
+    address = Broker(host="127.0.0.1", port=free_ports(1))
     client = mqtt.Client(CallbackAPIVersion.VERSION2, userdata={})
     client.on_message = lambda _client, payloads, message: payloads.update(
         {message.topic: bytes(message.payload)}
     )
     client.on_connect = lambda *_: client.subscribe([("veilgrid/#", 1), ("homeassistant/#", 1)])
-    try:
-        while not client.is_connected():
-            with contextlib.suppress(ConnectionRefusedError):
-                client.connect("127.0.0.1", port)
-                client.loop_start()
-            time.sleep(0.1)
-        yield client
-    finally:
-        client.disconnect()
-        client.loop_stop()
-        process.terminate()
-        process.wait(10)
+    with mosquitto(address, tmp_path):
+        client.connect(address.host, address.port)
+        client.loop_start()
+        try:
+            wait_until(client.is_connected)
+            yield client
+        finally:
+            client.disconnect()
+            client.loop_stop()
 
 
 def set_up(folder: Path, broker: mqtt.Client) -> None:
@@ -120,8 +114,17 @@ def set_up(folder: Path, broker: mqtt.Client) -> None:
         "daily: function=mean sources=meter-4,meter-5",
     ]
     options = [word for query in queries for word in ("--question", query)]
-    options += ["--price-upper", 200, "--price-step", 0.5, "--every", 86_400, "--window", 60]
-    options += ["--patience", 60, "--sources", table, "--base-port", free_ports(6)]
+    options += [
+        "--price-upper",
+        200,
+        "--price-step",
+        0.5,
+        "--every",
+        86_400,
+        "--window",
+        PATIENCE_S,
+    ]
+    options += ["--patience", PATIENCE_S, "--sources", table, "--base-port", free_ports(6)]
     veilgrid("committee", "init", folder, *options)
     with (folder / "nodes" / "party-2.toml").open("a") as file:
         file.write(f'\n[mqtt]\nbroker = "127.0.0.1:{broker.port}"\n')
@@ -133,7 +136,8 @@ def measuring(broker: mqtt.Client, file: Path) -> Iterator[None]:
     is_over = threading.Event()
 
     def measure() -> None:
-        while not is_over.wait(0.1):
+        while not is_over.is_set():
+            pause(0.1)
             broker.publish("meters/1", json.dumps({"power": {"value": READINGS["meter-1"]}}))
 
     file.write_text(f"kw\n{READINGS['meter-2']}\n")
@@ -210,19 +214,14 @@ def test_readings_from_meters_and_orders_serve_two_questions(
     folder = tmp_path / "street"
     set_up(folder, broker)
     log = tmp_path / "log"
-    with log.open("w") as file:
-        running = subprocess.Popen([*VEILGRID, "up", str(folder)], stdout=file, stderr=file)
-    try:
+    with ForkedCommand(log, "up", folder, run=run_with_forked_nodes):
         status = read_settings(folder / "nodes" / "coordinator.toml").file.status
-        deadline = time.monotonic() + TIMEOUT_S
-        while state_at(status) != "computing":
-            assert time.monotonic() < deadline, log.read_text()
-            time.sleep(0.2)
+        wait_until(lambda: state_at(status) == "computing", log.read_text)
         with measuring(broker, folder.with_suffix(".reading")), ThreadPoolExecutor(1) as pool:
             finished = pool.submit(collect_results, start_sources(folder, meter, broker.port))
             for _ in range(ROUNDS):
                 line, _ = ask(folder, "load"), ask(folder, "trade")
-                time.sleep(1 - time.time() % 1)  # A member may ask once a second.
+                pause(1 - time.time() % 1)  # A member may ask once a second.
             by_round = finished.result()
         check_loads(by_round)
         check_trades(by_round, tmp_path)
@@ -230,22 +229,16 @@ def test_readings_from_meters_and_orders_serve_two_questions(
             ask(folder, "daily")
         published = broker.user_data_get()
         figures = folder / "figures" / "party-2.jsonl"
-        deadline = time.monotonic() + TIMEOUT_S
-        while (
-            published.get("veilgrid/street/load/figure", b"none").decode()
-            not in figures.read_text()
-        ):
-            assert time.monotonic() < deadline, (sorted(published), log.read_text())
-            time.sleep(0.05)
-        while "veilgrid/street/trade/figure" not in published or line not in figures.read_text():
-            assert time.monotonic() < deadline, (sorted(published), log.read_text())
-            time.sleep(0.05)
+
+        def are_published() -> bool:
+            load = published.get("veilgrid/street/load/figure", b"none").decode()
+            has_trade = "veilgrid/street/trade/figure" in published
+            return has_trade and all(text in figures.read_text() for text in (load, line))
+
+        wait_until(are_published, lambda: (sorted(published), log.read_text()))
         assert line
         sensor = json.loads(published["homeassistant/sensor/veilgrid_street_load/config"])
         assert sensor["state_topic"] == "veilgrid/street/load/state"
-    finally:
-        running.send_signal(signal.SIGINT)
-        running.wait(TIMEOUT_S)
     steps = round(MARKED * 1e6)
     forms = [*canary_encodings(MARKED), *canary_encodings(steps + 5 * 10**6)]
     files = [path for path in folder.rglob("*") if path.is_file()]

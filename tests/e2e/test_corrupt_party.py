@@ -34,7 +34,7 @@ from veilgrid.mpc.party.party import Party
 from veilgrid.mpc.rounds import Round
 from veilgrid.sealed.party.four_parties import EliminationParty
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("idle_clock")]
 
 CORRUPT = "party-2"
 SITE_PROCESSES = ("site-1", "site-2")

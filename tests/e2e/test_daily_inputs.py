@@ -11,9 +11,10 @@ import numpy as np
 import pytest
 
 from tests.support.community import veilgrid
-from tests.support.forked_command import PATIENCE_S, ForkedCommand
+from tests.support.forked_command import ForkedCommand
 from tests.support.free_ports import free_ports
 from tests.support.small_day import small_scenario
+from tests.support.waiting import PATIENCE_S
 from veilgrid.admin.next_day import set_toml_keys
 from veilgrid.community.settings import read_settings
 from veilgrid.community.status import ServiceStatus
@@ -24,7 +25,7 @@ from veilgrid.home.planned_day import controlled_runs, load_planned_day
 from veilgrid.node.health import PlainHandler, ThreadServer
 from veilgrid.scenario.folders import open_scenario, save_scenario
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("idle_clock")]
 MEMBERS = {
     "coop": ("--role", "party", "--bus", "a"),
     "third": ("--role", "party", "--bus", "b"),
@@ -86,9 +87,11 @@ def test_days_are_planned_without_an_offline_member_and_after_the_operators_host
     log = tmp_path / "log"
     with ExitStack() as stack:
         server = stack.enter_context(ThreadServer(PriceFeed, "127.0.0.1:0", ""))
-        load = found(tmp_path, f"http://{server.address}/prices", patience_s=12)
+        load = found(tmp_path, f"http://{server.address}/prices", patience_s=5)
         processes = [
-            stack.enter_context(ForkedCommand(log, "node", config, "--rehearse", days))
+            stack.enter_context(
+                ForkedCommand(log, "node", config, "--rehearse", days, "--linger", 2)
+            )
             for name, days in {"dso": 1, "coop": 2, "third": 2, "fourth": 2}.items()
             for config in (tmp_path / name).glob("nodes/*.toml")
             if (tmp_path / name / "keys" / f"{config.stem}.seed").exists()

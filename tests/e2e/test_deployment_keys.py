@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.node_machines import MESSAGES, Vote
+from tests.support.waiting import until
 from veilgrid.admin import scaffold
 from veilgrid.admin.keys import KeyFolder, RotationStep
 from veilgrid.community.settings import read_settings
@@ -70,9 +71,7 @@ async def _replace_authority(folder: Path) -> tuple[list[int], list[int], int]:
                 sender.endpoint.send(name, Vote(number, 0))
                 sender.endpoint.flush()
             number += 1
-            async with asyncio.timeout(60):
-                while min(len(first.numbers), len(other.numbers)) < number:
-                    await asyncio.sleep(0.002)
+            await until(lambda n=number: min(len(first.numbers), len(other.numbers)) >= n)
     connections = first.endpoint.metrics.connections
     for process in (first, other):
         await process.endpoint.close()

@@ -8,8 +8,7 @@ import shutil
 import socket
 import subprocess
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from http.client import HTTPConnection
@@ -20,6 +19,7 @@ from paho.mqtt import client as mqtt
 from paho.mqtt.enums import CallbackAPIVersion
 
 from tests.deploy.test_device_reports import BATTERY
+from tests.support.waiting import TIMEOUT_S, wait_until
 from veilgrid.errors import TransportError
 from veilgrid.feeds.mqtt import Broker
 from veilgrid.home.devices.agent import DeviceAgent
@@ -32,13 +32,6 @@ from veilgrid.pki import Authority
 
 PROGRAM = shutil.which("mosquitto", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
 pytestmark = pytest.mark.skipif(PROGRAM is None, reason="needs mosquitto (apt install mosquitto)")
-
-
-def eventually(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 30
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 @pytest.fixture
@@ -60,11 +53,11 @@ def mosquitto(broker: Broker, folder: Path, more: str = "") -> Iterator[None]:
     )
     process = subprocess.Popen([str(PROGRAM), "-c", settings], stderr=subprocess.DEVNULL)
     try:
-        eventually(is_listening)
+        wait_until(is_listening)
         yield
     finally:
         process.terminate()
-        process.wait(10)
+        process.wait(TIMEOUT_S)
 
 
 @contextlib.contextmanager
@@ -80,7 +73,7 @@ def observer(broker: Broker) -> Iterator[tuple[mqtt.Client, list[tuple[str, str]
     client.publish("veilgrid/marker", "end")
     client.loop_start()
     try:
-        eventually(lambda: ("veilgrid/marker", "end") in seen)
+        wait_until(lambda: ("veilgrid/marker", "end") in seen)
         yield client, seen
     finally:
         client.disconnect()
@@ -109,7 +102,7 @@ def running(
     thread = threading.Thread(target=link.run, args=(stop.is_set,))
     thread.start()
     try:
-        eventually(lambda: log)
+        wait_until(lambda: log)
         yield log
     finally:
         stop.set()
@@ -131,9 +124,13 @@ def test_a_setpoint_is_withdrawn_at_the_end_or_expires(broker: Broker, tmp_path:
         assert topics["veilgrid/a/power"] == "None"
         assert json.loads(topics["veilgrid/a/setpoint"]) == {"mode": "local"}
         assert topics["veilgrid/status"] == "offline"
-        publish_once(broker, tmp_path, battery("b", seconds_left=3))
-        assert retained(broker)["veilgrid/b/power"] == "1.5000"
-        eventually(lambda: "veilgrid/b/power" not in retained(broker))
+
+        def is_briefly_retained() -> bool:
+            publish_once(broker, tmp_path, battery("b", seconds_left=3))
+            return retained(broker).get("veilgrid/b/power") == "1.5000"
+
+        wait_until(is_briefly_retained)  # On a busy machine it can expire before it is read.
+        wait_until(lambda: "veilgrid/b/power" not in retained(broker))
 
 
 def test_setpoints_of_an_outage_are_not_replayed(broker: Broker, tmp_path: Path) -> None:
@@ -143,10 +140,10 @@ def test_setpoints_of_an_outage_are_not_replayed(broker: Broker, tmp_path: Path)
         with running(broker, tmp_path, plan) as log:
             first.close()
             plan[0] = battery("a", kw=2.5)
-            eventually(lambda: any("no broker answers" in line for line in log))
+            wait_until(lambda: any("no broker answers" in line for line in log))
             plan[0] = battery("a", kw=3.5)
             with mosquitto(broker, tmp_path), observer(broker) as (_, seen):
-                eventually(lambda: ("veilgrid/a/power", "3.5000") in seen)
+                wait_until(lambda: ("veilgrid/a/power", "3.5000") in seen)
     assert {text for topic, text in seen if topic == "veilgrid/a/power"} == {"3.5000"}
 
 
@@ -182,8 +179,8 @@ def test_a_command_is_published_only_when_it_changes(broker: Broker, tmp_path: P
         with running(broker, tmp_path, [battery("a")], control):
             for minutes, kw in enumerate((2.0, 2.0, -1.0, -1.0), 2):
                 until = control.renew(kw, minutes)
-                eventually(lambda end=until: end in dict(seen).get("veilgrid/a/setpoint", ""))
-        eventually(lambda: ("veilgrid/a/command", "normal") in seen)
+                wait_until(lambda end=until: end in dict(seen).get("veilgrid/a/setpoint", ""))
+        wait_until(lambda: ("veilgrid/a/command", "normal") in seen)
     assert [text for topic, text in seen if topic.endswith("/power")] == [
         "2.0000",
         "-1.0000",
@@ -204,9 +201,9 @@ def test_readings_arrive_one_by_one_over_mqtt_and_http(broker: Broker, tmp_path:
         client.publish("veilgrid/a/kw/set", "13")
         for path in ["sites/other/meter/set", "b/kw/set", *paths]:
             client.publish(f"veilgrid/{path}", "1")
-        eventually(lambda: len(control.received) == 4)
+        wait_until(lambda: len(control.received) == 4)
         client.publish("veilgrid/a/kw/set", "1")
-        eventually(lambda: ("veilgrid/a/taken", "yes") in seen)
+        wait_until(lambda: ("veilgrid/a/taken", "yes") in seen)
     assert control.received[1:4] == [("home", *names, b"1") for names in expected]
     assert [text for topic, text in seen if topic == "veilgrid/a/taken"] == ["is unlucky", "yes"]
     agent = DeviceAgent(lambda _: plan, tmp_path, print, control=control)
@@ -227,13 +224,13 @@ def test_two_agents_share_a_broker(broker: Broker, tmp_path: Path) -> None:
     with mosquitto(broker, tmp_path), observer(broker) as (client, seen):
         client.publish("veilgrid/a/energy/set", "7", qos=1, retain=True).wait_for_publish()
         with running(broker, tmp_path / "a", [battery("a")]):
-            eventually(lambda: "retained" in dict(seen).get("veilgrid/a/taken", ""))
+            wait_until(lambda: "retained" in dict(seen).get("veilgrid/a/taken", ""))
             assert not (tmp_path / "a").exists()
             with running(broker, tmp_path / "b", [battery("b")]):
                 client.publish("veilgrid/b/energy/set", "3")
-                eventually(lambda: ("veilgrid/b/taken", "yes") in seen)
-            eventually(lambda: ("veilgrid/status", "offline") in seen)
-            eventually(lambda: dict(seen)["veilgrid/status"] == "online")
+                wait_until(lambda: ("veilgrid/b/taken", "yes") in seen)
+            wait_until(lambda: ("veilgrid/status", "offline") in seen)
+            wait_until(lambda: dict(seen)["veilgrid/status"] == "online")
             states = [text for topic, text in retained(broker).items() if "/agents/" in topic]
             assert sorted(states) == ["offline", "online"]
     assert [text for topic, text in seen if topic == "veilgrid/b/taken"] == ["yes"]
@@ -258,7 +255,7 @@ def test_a_wrong_authority_is_named(broker: Broker, tmp_path: Path) -> None:
         with pytest.raises(TransportError, match="certificate that is not trusted"):
             publish_once(broker, tmp_path, battery("a"))
         with contextlib.closing(TopicReader(broker, "meter", None)) as meter:
-            eventually(lambda: "not trusted" in meter().problem)
+            wait_until(lambda: "not trusted" in meter().problem)
     gc.collect()
 
 
@@ -266,6 +263,6 @@ def test_a_retained_reading_is_not_fresh(broker: Broker, tmp_path: Path) -> None
     with mosquitto(broker, tmp_path), observer(broker) as (client, _):
         client.publish("meter", "7", qos=1, retain=True).wait_for_publish()
         with contextlib.closing(TopicReader(broker, "meter", None)) as meter:
-            eventually(lambda: "retained" in meter().problem)
+            wait_until(lambda: "retained" in meter().problem)
             client.publish("meter", "8", retain=True)
-            eventually(lambda: meter().value == 8)
+            wait_until(lambda: meter().value == 8)

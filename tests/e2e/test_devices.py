@@ -1,14 +1,11 @@
 """Set-points reach a real broker, reports come back, and the next plan uses them."""
 
 import json
-import os
 import queue
-import shutil
 import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from datetime import datetime
 from pathlib import Path
@@ -17,37 +14,26 @@ import pytest
 from paho.mqtt import client as mqtt
 from paho.mqtt.enums import CallbackAPIVersion
 
+from tests.e2e.test_device_link import PROGRAM, mosquitto
 from tests.support.command import call
+from tests.support.free_ports import free_ports
+from tests.support.waiting import TIMEOUT_S
+from veilgrid.feeds.mqtt import Broker
 from veilgrid.scenario.folders import open_scenario, save_scenario
 from veilgrid.scenario.scenario import Scenario
 
-BROKER = shutil.which("mosquitto", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
 VEILGRID = [sys.executable, "-c", "from veilgrid.cli import main; main()"]
 
 pytestmark = pytest.mark.skipif(
-    BROKER is None, reason="needs the broker mosquitto (apt-get install mosquitto)"
+    PROGRAM is None, reason="needs the broker mosquitto (apt-get install mosquitto)"
 )
 
 
 @pytest.fixture
 def port(tmp_path: Path) -> Iterator[int]:
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        chosen = free.getsockname()[1]
-    settings = tmp_path / "mosquitto.conf"
-    settings.write_text(f"listener {chosen} 127.0.0.1\nallow_anonymous true\n")
-    assert BROKER is not None
-    process = subprocess.Popen([BROKER, "-c", settings], stderr=subprocess.DEVNULL)
-    try:
-        for _ in range(100):
-            with socket.socket() as probe:
-                if probe.connect_ex(("127.0.0.1", chosen)) == 0:
-                    break
-            time.sleep(0.05)
-        yield chosen
-    finally:
-        process.terminate()
-        process.wait(10)
+    broker = Broker(host="127.0.0.1", port=free_ports(1))
+    with mosquitto(broker, tmp_path):
+        yield broker.port
 
 
 def test_from_a_plan_to_a_broker_and_into_the_next_plan(
@@ -80,7 +66,7 @@ def test_from_a_plan_to_a_broker_and_into_the_next_plan(
 
         def wait_for(topic: str) -> bytes:
             while topic not in seen:
-                name, payload = messages.get(timeout=60)
+                name, payload = messages.get(timeout=TIMEOUT_S)
                 seen[name] = payload
             return seen.pop(topic)
 
@@ -91,7 +77,7 @@ def test_from_a_plan_to_a_broker_and_into_the_next_plan(
         client.publish("veilgrid/battery-village/energy/set", "much", qos=1)
         assert b"not an energy" in wait_for("veilgrid/battery-village/taken")
         link.send_signal(signal.SIGINT)
-        out, _ = link.communicate(timeout=30)
+        out, _ = link.communicate(timeout=TIMEOUT_S)
         while wait_for("veilgrid/status") != b"offline":
             pass
     finally:

@@ -15,6 +15,7 @@ import pytest
 
 from tests.e2e.test_node import MACHINES, agreeing, spec
 from tests.support.sealed_days import small
+from tests.support.waiting import TIMEOUT_S
 from veilgrid.bench.latency import check_model, predict_seconds
 from veilgrid.bench.network_namespaces import Namespaces, create_delayed_network
 from veilgrid.errors import SetupError
@@ -131,7 +132,7 @@ def test_a_sealed_day_converges_at_a_distance_and_is_compared_with_the_model(by:
     with kept_apart(by, ["a", "b"], 0.0):
         pass
     rows = check_model(
-        day, parties=3, round_trips_ms=(20.0,), delay_by=by, timeout_s=120.0, progress=print
+        day, parties=3, round_trips_ms=(20.0,), delay_by=by, timeout_s=TIMEOUT_S, progress=print
     )
     [row] = rows
     assert row["status"] == "converged"

@@ -4,6 +4,7 @@ from typing import Any
 
 import msgspec
 
+from tests.support.waiting import TIMEOUT_S
 from veilgrid.ledger.pbft.export import Archive, check_export
 from veilgrid.ledger.pbft.messages import (
     Accusation,
@@ -58,11 +59,11 @@ def test_killing_the_primary_and_a_backup_in_turn_loses_nothing() -> None:
         deployment.start()
         for node, progress in ((VALIDATORS[0], 40), (VALIDATORS[2], 120)):
             assert deployment.wait_until(
-                lambda progress=progress: len(deployment.outcomes(CLIENT)) >= progress, 60
+                lambda progress=progress: len(deployment.outcomes(CLIENT)) >= progress, TIMEOUT_S
             )
             deployment.kill(node)
             deployment.restart(node)
-        assert deployment.wait(90)
+        assert deployment.wait(TIMEOUT_S)
         answers = deployment.outcomes(CLIENT)
         assert sorted(answers) == list(range(1, COUNT + 1))
 
@@ -71,7 +72,9 @@ def test_killing_the_primary_and_a_backup_in_turn_loses_nothing() -> None:
                 isinstance(o, CheckpointCertified) for o in deployment.outcomes(node, OUTCOMES)
             )
 
-        assert deployment.wait_until(lambda: all(anchors(node) for node in VALIDATORS[1:2]), 30)
+        assert deployment.wait_until(
+            lambda: all(anchors(node) for node in VALIDATORS[1:2]), TIMEOUT_S
+        )
         keys = {
             node: load_signer(deployment.folder / f"{node}.seed").verify_key
             for node in (*VALIDATORS, CLIENT)

@@ -26,8 +26,8 @@ from tests.support.endpoints import (
     real,
     refusal,
     signer_of,
-    until,
 )
+from tests.support.waiting import TIMEOUT_S, until
 from veilgrid.errors import Unreachable
 from veilgrid.pki import Authority, Credentials, anonymous_client_context
 from veilgrid.runtime import codec, handshake, listener
@@ -213,7 +213,7 @@ def test_a_stranger_cannot_occupy_all_handshakes(tmp_path: Path) -> None:
 
 def test_an_invalid_host_name_is_only_unreachable() -> None:
     with pytest.raises(Unreachable):
-        real(handshake.open_socket(B, "..", 1, 1.0))
+        real(handshake.open_socket(B, "..", 1, TIMEOUT_S))
 
 
 def test_a_peer_is_followed_to_a_new_address(tmp_path: Path) -> None:
@@ -250,7 +250,7 @@ def test_peers_name_each_others_release_unless_it_differs_by_a_patch(
         client = Node(A, tmp_path, peers=[peer(B, server.listen())])
         async with nodes(server, client):
             if version == OTHER_PATCH:
-                await client.endpoint.wait_connected(10)
+                await client.endpoint.wait_connected(TIMEOUT_S)
                 return
             named = f"b runs veilgrid {version}, and this process runs {VERSION}"
             assert named in str(await refusal(client))
@@ -297,7 +297,7 @@ def test_a_caller_of_the_first_release_is_logged_once(
 
     def call(port: int) -> None:
         with (
-            socket.create_connection(("127.0.0.1", port), 10) as sock,
+            socket.create_connection(("127.0.0.1", port), TIMEOUT_S) as sock,
             contextlib.suppress(ssl.SSLCertVerificationError),
             context.wrap_socket(sock) as tls,
         ):

@@ -1,35 +1,35 @@
 """`veilgrid demo` serves a community whose readings change, and cleans up after Ctrl-C."""
 
 import json
-import math
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import httpx
 import pytest
 
-from tests.support.forked_command import PATIENCE_S
+from tests.support.waiting import TIMEOUT_S, pause, wait_until
 from veilgrid.community.log.records import is_run_by_operator
 
 
-def wait_for_readings(client: httpx.Client, count: int) -> dict:
+def watch_readings(client: httpx.Client, count: int) -> dict:
     """Return the member's view that shows the last of so many different readings.
 
     The limit is on the demo's own clock, which stands still while it starts and slows down with the
     computer. It begins at 12:30, and after midnight the pages show another day.
     """
     readings, first_day = set(), client.get("api/member").json()["today"]
-    shown, give_up_s = "", math.inf
+    member = {"now": ""}
+
+    def read_later_view() -> dict | None:
+        view = client.get("api/member").json()
+        return view if view["now"] != member["now"] else None
+
     while len(readings) < count:
-        time.sleep(1)
-        member = client.get("api/member").json()
+        pause(1)
+        member = wait_until(read_later_view)
         assert member["today"] == first_day, readings
-        if member["now"] != shown:
-            shown, give_up_s = member["now"], time.monotonic() + PATIENCE_S
-        assert time.monotonic() < give_up_s, f"the demo hangs at {shown}"
         # A car's state is shown only while the controller's report is current.
         if member["measured"] and any(car["is_plugged"] for car in member["home"]["cars"]):
             readings.add(member["measured"]["grid_kw"])
@@ -43,9 +43,9 @@ def test_the_demo_shows_changing_readings_until_it_is_interrupted() -> None:
         try:
             started = json.loads(process.stdout.readline())
             assert started["url"].startswith("http://127.0.0.1:")
-            client = httpx.Client(base_url=started["url"], timeout=PATIENCE_S, trust_env=False)
+            client = httpx.Client(base_url=started["url"], timeout=TIMEOUT_S, trust_env=False)
             with client:
-                member = wait_for_readings(client, 3)
+                member = watch_readings(client, 3)
                 assert (member["status"], member["problems"]) == ("converged", [])
                 operator = client.get("api/operator").json()
                 assert (operator["is_planned"], operator["problems"]) == (True, [])
@@ -59,7 +59,7 @@ def test_the_demo_shows_changing_readings_until_it_is_interrupted() -> None:
                 assert "<nav" not in client.get("member").text
                 assert operator["roster"][0]["name"] == "Anna Berger"
             process.send_signal(signal.SIGINT)
-            assert process.wait(PATIENCE_S) == 0
+            assert process.wait(TIMEOUT_S) == 0
         finally:
             process.kill()
     assert not Path(started["folder"]).exists()

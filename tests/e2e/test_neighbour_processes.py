@@ -15,6 +15,8 @@ from veilgrid.coordination.baselines import plan_central, plan_standalone
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.masked.neighbour.scheme import fix_at_setpoints
 
+pytestmark = pytest.mark.usefixtures("idle_clock")
+
 TEN_SITES = (*LINES, ("s", "e"), ("e", "f"), ("a", "g"), ("c", "h"), ("d", "i"))
 
 
@@ -36,6 +38,7 @@ def test_ten_sites_finish_while_a_worker_a_validator_and_an_inner_site_are_kille
     scenario = small_scenario(TEN_SITES)
     nodes = init(grid, scenario, "--coordination", "neighbour")
     assert len(nodes) == 4 + 2 + 10
+    grid.set_patience(16)
     grid.distribute(nodes)
     shutil.rmtree(tmp_path / "day")
     options = ("--out", str(tmp_path / "out"))

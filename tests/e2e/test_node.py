@@ -5,13 +5,13 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import msgspec
 import pytest
 
 from tests.support.node_machines import Vote
+from tests.support.waiting import MOMENT_S, TIMEOUT_S, wait_until
 from veilgrid.errors import RunAborted, SetupError
 from veilgrid.machine import NodeId
 from veilgrid.runtime.audit_log import read_audit
@@ -63,7 +63,7 @@ def is_running(pid: int) -> bool:
 def test_machines_decide_the_same_in_processes_and_in_one_process() -> None:
     """A machine that was tested under one driver behaves the same under the other."""
     specs = agreeing(3, 25, 1000)
-    apart = run_processes(specs, import_paths=[MACHINES], timeout_s=30)
+    apart = run_processes(specs, import_paths=[MACHINES], timeout_s=TIMEOUT_S)
     together = run_in_process(specs)
     assert [result.outcomes for result in apart] == [result.outcomes for result in together]
     assert len(apart[0].outcomes) == 1
@@ -100,15 +100,17 @@ def test_a_killed_process_resumes_from_its_journal_and_nothing_is_counted_twice(
         while not deployment.outcomes(client) and restarts < 3:
             # Each start reports its total first, which a kill must not prevent.
             assert deployment.wait_until(
-                lambda n=restarts: len(deployment.outcomes(counter)) > n, 60
+                lambda n=restarts: len(deployment.outcomes(counter)) > n, TIMEOUT_S
             )
-            deployment.wait_until(lambda: bool(deployment.outcomes(client)), 0.02)
+            deployment.wait_until(lambda: bool(deployment.outcomes(client)), MOMENT_S / 10)
             deployment.kill(counter)
             assert not deployment.is_alive(counter)
             deployment.restart(counter)
             restarts += 1
-        assert deployment.wait_until(lambda: len(deployment.outcomes(counter)) > restarts, 60)
-        assert deployment.wait(30)
+        assert deployment.wait_until(
+            lambda: len(deployment.outcomes(counter)) > restarts, TIMEOUT_S
+        )
+        assert deployment.wait(TIMEOUT_S)
         results = {result.node: result for result in deployment.stop()}
     assert results[client].outcomes == [SUM_OF_20]
     totals = results[counter].outcomes
@@ -125,11 +127,12 @@ def test_processes_that_are_killed_together_are_restarted_up_to_a_limit() -> Non
         deployment.keep_running(exits.append)
         for starts in range(1, RESTARTS_MAX + 2):
             assert deployment.wait_until(
-                lambda starts=starts: all(len(deployment.outcomes(n)) == starts for n in nodes), 120
+                lambda starts=starts: all(len(deployment.outcomes(n)) == starts for n in nodes),
+                TIMEOUT_S,
             )
             for node in nodes:
                 os.kill(deployment.pid(node), signal.SIGKILL)
-        assert deployment.wait_until(lambda: not any(map(deployment.is_running, nodes)), 120)
+        assert deployment.wait_until(lambda: not any(map(deployment.is_running, nodes)), TIMEOUT_S)
         assert deployment.failure(nodes[0]).startswith("process counter was ended by signal 9")
     assert [ending.restart_in_s for ending in exits if ending.name == "counter"] == [0, 1, None]
 
@@ -146,7 +149,7 @@ def test_the_death_of_one_process_leaves_the_others_running() -> None:
     with Deployment(agreeing(3, 10**9), import_paths=[MACHINES]) as deployment:
         deployment.start()
         deployment.kill(NodeId("p1"))
-        assert not deployment.wait(0.3)
+        assert not deployment.wait(MOMENT_S)
         results = deployment.stop()
     assert [result.exit_code for result in results] == [0, -9, 0]
 
@@ -156,14 +159,14 @@ def test_one_of_two_dead_processes_is_started_again_without_the_other() -> None:
         deployment.start()
         for node in ("p0", "p2"):
             deployment.kill(NodeId(node))
-        deployment.restart(NodeId("p2"), timeout_s=20)
+        deployment.restart(NodeId("p2"), timeout_s=TIMEOUT_S)
         assert deployment.is_alive(NodeId("p2"))
         assert [result.exit_code for result in deployment.stop()] == [-9, 0, 0]
 
 
 def test_a_bug_ends_its_process_with_70_and_says_where() -> None:
     specs = [spec("p0", "answerer"), spec("p1", "broken")]
-    good, bad = run_processes(specs, import_paths=[MACHINES], timeout_s=10)
+    good, bad = run_processes(specs, import_paths=[MACHINES], timeout_s=TIMEOUT_S)
     assert (good.exit_code, good.outcomes) == (0, [0])
     assert (bad.exit_code, bad.outcomes) == (70, [])
     assert "this machine never starts" in bad.stderr
@@ -181,7 +184,7 @@ def test_a_bug_ends_its_process_with_70_and_says_where() -> None:
 def test_a_process_that_cannot_start_says_why(wrong: ProcessSpec, message: str) -> None:
     specs = [wrong, spec("p1", "answerer")]
     try:
-        results = run_processes(specs, import_paths=[MACHINES], timeout_s=1)
+        results = run_processes(specs, import_paths=[MACHINES], timeout_s=TIMEOUT_S)
     except RunAborted as error:
         text = str(error)
     else:
@@ -224,7 +227,7 @@ def test_processes_are_the_supervisors_own_whoever_loads_their_libraries(
 def test_processes_end_when_their_supervisor_dies(tmp_path: Path) -> None:
     """No process of an earlier run may stay behind."""
     code = f"""
-import sys, time
+import sys
 sys.path.insert(0, {str(MACHINES)!r})
 from tests.e2e.test_node import agreeing, MACHINES
 from veilgrid.runtime.supervisor.deployment import Deployment
@@ -232,17 +235,16 @@ from pathlib import Path
 deployment = Deployment(agreeing(2, 10**9), folder=Path({str(tmp_path)!r}), import_paths=[MACHINES])
 deployment.start()
 print(*(deployment.pid(f"p{{i}}") for i in range(2)), flush=True)
-time.sleep(60)
+sys.stdin.read()
 """
-    with subprocess.Popen([sys.executable, "-c", code], stdout=subprocess.PIPE) as supervisor:
+    with subprocess.Popen(
+        [sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+    ) as supervisor:
         assert supervisor.stdout is not None
         pids = [int(pid) for pid in supervisor.stdout.readline().split()]
         assert len(pids) == 2
         supervisor.kill()
-    deadline = time.monotonic() + 10
-    while any(is_running(pid) for pid in pids) and time.monotonic() < deadline:
-        time.sleep(0.01)
-    assert not any(is_running(pid) for pid in pids)
+    wait_until(lambda: not any(is_running(pid) for pid in pids))
 
 
 def test_a_machine_hears_the_supervisor_as_any_other_peer() -> None:
@@ -250,7 +252,7 @@ def test_a_machine_hears_the_supervisor_as_any_other_peer() -> None:
         deployment.start()
         for number in range(3):
             deployment.post(NodeId("p0"), Vote(number, 10 * number))
-        assert deployment.wait_until(lambda: len(deployment.outcomes(NodeId("p0"))) == 3, 10)
+        assert deployment.wait_until(lambda: len(deployment.outcomes(NodeId("p0"))) == 3, TIMEOUT_S)
         assert deployment.outcomes(NodeId("p0"), tuple[str, int]) == [
             ("supervisor", 0),
             ("supervisor", 10),
@@ -272,11 +274,11 @@ def test_a_process_that_is_asked_to_terminate_ends_in_good_order(tmp_path: Path)
     specs = [spec("p0", "agreement", endless, audit=audit), spec("p1", "agreement", endless)]
     with Deployment(specs, import_paths=[MACHINES]) as deployment:
         deployment.start()
-        assert deployment.wait_until(lambda: "started" in audit.read_text(), 10)
+        assert deployment.wait_until(lambda: "started" in audit.read_text(), TIMEOUT_S)
         os.kill(deployment.pid(NodeId("p0")), signal.SIGHUP)
-        assert deployment.wait_until(lambda: audit.read_text().count('"connected"') == 2, 10)
+        assert deployment.wait_until(lambda: audit.read_text().count('"connected"') == 2, TIMEOUT_S)
         os.kill(deployment.pid(NodeId("p0")), signal.SIGTERM)
-        assert deployment.wait_until(lambda: not deployment.is_alive(NodeId("p0")), 10)
+        assert deployment.wait_until(lambda: not deployment.is_alive(NodeId("p0")), TIMEOUT_S)
         results = deployment.stop()
     assert [(result.exit_code, result.stderr) for result in results] == [(0, ""), (0, "")]
     assert results[0].bytes_sent > 0
@@ -293,7 +295,7 @@ def test_a_message_from_the_supervisor_is_validated_like_any_other() -> None:
     with Deployment([spec("p0", "listener")], import_paths=[MACHINES]) as deployment:
         deployment.start()
         deployment.post(NodeId("p0"), Stray(1))
-        deployment.wait_until(lambda: not deployment.is_alive(NodeId("p0")), 10)
+        deployment.wait_until(lambda: not deployment.is_alive(NodeId("p0")), TIMEOUT_S)
         [result] = deployment.stop()
     assert result.exit_code == 4
     assert "not a known message" in result.stderr
@@ -304,8 +306,8 @@ def test_certificates_are_replaced_while_the_processes_work() -> None:
         deployment.start()
         for turn in range(6):
             deployment.rotate(NodeId(f"p{turn % 3}"))
-            deployment.wait(0.1)
-        assert deployment.wait(30)
+            deployment.wait(MOMENT_S / 2)
+        assert deployment.wait(TIMEOUT_S)
         results = deployment.stop()
     assert len({tuple(result.outcomes) for result in results}) == 1
     assert all((result.exit_code, result.stderr) == (0, "") for result in results)
@@ -317,9 +319,11 @@ def test_the_audit_log_records_connections_and_disconnections(tmp_path: Path) ->
         import_paths=[MACHINES],
     ) as deployment:
         deployment.start()
-        assert deployment.wait(10)
+        assert deployment.wait(TIMEOUT_S)
         deployment.kill(NodeId("p1"))
-        deployment.wait_until(lambda: "disconnected" in (tmp_path / "p0.audit").read_text(), 10)
+        deployment.wait_until(
+            lambda: "disconnected" in (tmp_path / "p0.audit").read_text(), TIMEOUT_S
+        )
         deployment.stop()
     lines = (tmp_path / "p0.audit").read_text().splitlines()
     entries = [json.loads(line.partition(" ")[2]) for line in lines]

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from tests.support.node_machines import SHARING, Sharing
+from tests.support.waiting import TIMEOUT_S, until
 from veilgrid.errors import RunAborted
 from veilgrid.machine import Decide, NodeId, Persist, Received, Send, TimerFired
 from veilgrid.pki import Authority
@@ -83,12 +84,10 @@ async def add_up(folder: Path, codec: Codec, *, is_leaky: bool) -> tuple[list[An
             for other, signer in signers.items()
         )
     for node in NODES:
-        await endpoints[node].wait_connected(10)
+        await endpoints[node].wait_connected(TIMEOUT_S)
     for node in NODES:
         step(node, TimerFired("start"))
-    async with asyncio.timeout(10):
-        while len(outcomes) < len(NODES):
-            await asyncio.sleep(0.002)
+    await until(lambda: len(outcomes) >= len(NODES))
     seen = repr(endpoints) + repr(machines) + repr([one.metrics for one in endpoints.values()])
     for endpoint in endpoints.values():
         await endpoint.close()
@@ -132,7 +131,7 @@ def test_no_file_command_line_or_environment_of_a_process_holds_a_reading(tmp_pa
     specs = sharing_specs()
     with Deployment(specs, folder=folder, import_paths=[MACHINES]) as deployment:
         deployment.start()
-        assert deployment.wait(20)
+        assert deployment.wait(TIMEOUT_S)
         for node in NODES:
             process = Path("/proc") / str(deployment.pid(node))
             for name in ("cmdline", "environ"):
@@ -161,7 +160,7 @@ def test_a_journal_that_is_named_is_encrypted_when_a_key_is_given(tmp_path: Path
         )
         with Deployment([named, *others], import_paths=[MACHINES]) as deployment:
             deployment.start()
-            assert deployment.wait(20)
+            assert deployment.wait(TIMEOUT_S)
             deployment.stop()
         assert found_in(path.read_bytes()) == (key is None)
 
@@ -170,7 +169,7 @@ def test_an_error_that_quotes_its_input_is_printed_without_it() -> None:
     specs = sharing_specs("clumsy")
     with Deployment(specs, import_paths=[MACHINES]) as deployment:
         deployment.start()
-        deployment.wait(20)
+        deployment.wait(TIMEOUT_S)
         results = deployment.stop()
     for result in results:
         assert result.exit_code == 70

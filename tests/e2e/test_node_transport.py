@@ -30,9 +30,9 @@ from tests.support.endpoints import (
     real,
     refusal,
     signer_of,
-    until,
 )
 from tests.support.node_machines import Ping, Vote
+from tests.support.waiting import MOMENT_S, TIMEOUT_S, pause_task, until
 from veilgrid.errors import FrameTooLarge, RunMismatch, SetupError, Unreachable
 from veilgrid.pki import anonymous_client_context
 from veilgrid.runtime import codec
@@ -48,8 +48,8 @@ def test_messages_arrive_in_order_both_ways_and_are_acknowledged(tmp_path: Path)
             for number in range(500):
                 first.endpoint.send(B, Vote(number, 0))
                 other.endpoint.send(A, Vote(-number, 0))
-            assert await first.endpoint.wait_drained(5)
-            assert await other.endpoint.wait_drained(5)
+            assert await first.endpoint.wait_drained(TIMEOUT_S)
+            assert await other.endpoint.wait_drained(TIMEOUT_S)
             assert other.numbers == list(range(500))
             assert first.numbers == [-number for number in range(500)]
             assert first.endpoint.metrics.octets_sent >= 500 * 22
@@ -74,7 +74,7 @@ def test_cut_connections_lose_and_repeat_nothing(tmp_path: Path, seed: int) -> N
                     if rng.random() < 0.05:
                         proxy.cut()
                     if rng.random() < 0.2:
-                        await asyncio.sleep(rng.random() * 0.01)
+                        await pause_task(rng.random() * 0.01)
 
                 def votes(node: Node) -> list[int]:
                     return [m.round for _, m in node.received if isinstance(m, Vote)]
@@ -101,7 +101,7 @@ def test_keys_are_rotated_while_messages_flow(tmp_path: Path) -> None:
                         AUTHORITY.issue(tmp_path, name, "party")
                         node.endpoint.reconnect()
                 if number % 100 == 99:
-                    await first.endpoint.wait_connected(5)
+                    await first.endpoint.wait_connected(TIMEOUT_S)
                 await asyncio.sleep(0)
             await until(lambda: len(first.received) >= 400 and len(other.received) >= 400)
             assert first.numbers == other.numbers == list(range(400))
@@ -121,7 +121,7 @@ def test_a_frame_is_kept_until_its_step_is_done_and_given_to_the_next_life(
         first, other = await pair(tmp_path, LinkLimits(**FAST))
         async with nodes(first):
             first.say(B, 0)
-            assert await first.endpoint.wait_drained(5)
+            assert await first.endpoint.wait_drained(TIMEOUT_S)
             other.is_acknowledging = False
             first.say(B, 1)
             first.say(B, 2)
@@ -179,8 +179,8 @@ def test_whose_clock_differs_is_known(tmp_path: Path) -> None:
         port = other.listen()
         first.endpoint.update_peers([peer(B, port)])
         async with nodes(first, other):
-            await first.endpoint.wait_connected(10)
-            await other.endpoint.wait_connected(10)
+            await first.endpoint.wait_connected(TIMEOUT_S)
+            await other.endpoint.wait_connected(TIMEOUT_S)
             assert first.endpoint.clock_offsets_s()[B] == pytest.approx(3600, abs=60)
             assert other.endpoint.clock_offsets_s()[A] == pytest.approx(-3600, abs=60)
 
@@ -194,7 +194,7 @@ def test_a_peer_that_is_not_there_is_named(tmp_path: Path) -> None:
             first = Node(A, tmp_path, peers=[peer(B, unused.getsockname()[1])])
             async with nodes(first):
                 with pytest.raises(Unreachable, match="no connection to b"):
-                    await first.endpoint.wait_connected(0.2)
+                    await first.endpoint.wait_connected(MOMENT_S)
 
     real(main())
 
@@ -212,8 +212,10 @@ def test_a_port_that_is_taken_is_an_error_of_the_set_up(tmp_path: Path) -> None:
 
 async def raw(port: int) -> ssl.SSLSocket:
     """Connect like a process that has keys but its own idea of the protocol."""
-    sock, key = await open_socket(B, "127.0.0.1", port, 5), signer_of(B).verify_key
-    return await authenticate_server(sock, A, signer_of(A), "", peer=B, verify_key=key, timeout_s=5)
+    sock, key = await open_socket(B, "127.0.0.1", port, TIMEOUT_S), signer_of(B).verify_key
+    return await authenticate_server(
+        sock, A, signer_of(A), "", peer=B, verify_key=key, timeout_s=TIMEOUT_S
+    )
 
 
 def hello(incarnation: bytes, peer_incarnation: bytes = bytes(16), delivered: int = 0) -> bytes:
@@ -279,7 +281,7 @@ def test_a_frame_above_the_limit_is_neither_sent_nor_accepted(tmp_path: Path) ->
         other = Node(B, tmp_path, limits=LinkLimits(frame_length_max=1000), peers=[peer(A)])
         first.endpoint.update_peers([peer(B, other.listen())])
         async with nodes(first, other):
-            await first.endpoint.wait_connected(5)
+            await first.endpoint.wait_connected(TIMEOUT_S)
             with pytest.raises(FrameTooLarge, match="split it"):
                 other.endpoint.send(A, Ping(1, bytes(1000)))
             first.endpoint.send(B, Ping(1, bytes(100_000)))
@@ -325,7 +327,7 @@ def test_a_peer_that_does_not_read_fills_only_its_own_queue(tmp_path: Path) -> N
             third = Node(C, tmp_path, peers=[peer(A, first.endpoint.port)])
             first.endpoint.update_peers([peer(B, proxy.port), peer(C)])
             async with nodes(first, other, third):
-                await third.endpoint.wait_connected(5)
+                await third.endpoint.wait_connected(TIMEOUT_S)
                 proxy.stall()
                 for number in range(400):
                     first.endpoint.send(B, Ping(number, bytes(50_000)))
@@ -385,7 +387,7 @@ def test_a_silent_connection_is_cut_and_made_anew(tmp_path: Path) -> None:
             limits = LinkLimits(heartbeat_s=0.05, silence_max_s=0.25, **FAST)
             first, other = await pair(tmp_path, limits, proxy)
             async with nodes(first, other):
-                await asyncio.sleep(0.5)
+                await pause_task(0.5)
                 assert proxy.connections == 1, "heartbeats keep an idle link alive"
                 proxy.stall()
                 first.say(B, 1)
@@ -402,7 +404,7 @@ def test_a_fast_peer_is_slowed_down_and_loses_nothing(tmp_path: Path) -> None:
         other = Node(B, tmp_path, limits=LinkLimits(receive_frames_per_s=100.0), peers=[peer(A)])
         first.endpoint.update_peers([peer(B, other.listen())])
         async with nodes(first, other):
-            await first.endpoint.wait_connected(5)
+            await first.endpoint.wait_connected(TIMEOUT_S)
             began = other.endpoint.now()
             for number in range(500):  # Even a busy host reads these faster than the rate allows.
                 first.endpoint.send(B, Ping(number, bytes(10_000)))
@@ -427,7 +429,7 @@ def test_a_flood_of_connections_is_closed_before_the_handshake_and_then_forgiven
             sockets = [socket.create_connection(("127.0.0.1", port)) for _ in range(100)]
             await until(lambda: node.endpoint.metrics.refused >= 80)
             late.endpoint.update_peers([peer(B, port)])
-            await late.endpoint.wait_connected(10)
+            await late.endpoint.wait_connected(TIMEOUT_S)
             for first in sockets:
                 first.close()
 
@@ -462,9 +464,9 @@ def test_a_peer_whose_signing_key_is_replaced_is_cut_off(tmp_path: Path) -> None
 def test_a_caller_that_is_accepted_as_the_endpoint_closes_is_hung_up_on(tmp_path: Path) -> None:
     async def main() -> None:
         node = Node(B, tmp_path, peers=[peer(A)])
-        with socket.create_connection(("127.0.0.1", node.listen()), timeout=5) as caller:
+        with socket.create_connection(("127.0.0.1", node.listen()), timeout=TIMEOUT_S) as caller:
             listener = node.endpoint._listener
-            select.select([listener._socket], [], [], 5)
+            select.select([listener._socket], [], [], TIMEOUT_S)
             listener._accept()
             ((accepted, _),) = listener._handshakes.values()
             await node.endpoint.close()  # The handshake's task has not had a turn yet.
@@ -472,12 +474,6 @@ def test_a_caller_that_is_accepted_as_the_endpoint_closes_is_hung_up_on(tmp_path
             assert caller.recv(1) == b""
 
     real(main())
-
-
-async def dial_as_a(port: int) -> ssl.SSLSocket:
-    """Return an authenticated connection to B that has sent no hello."""
-    sock, key = await open_socket(B, "127.0.0.1", port, 5), signer_of(B).verify_key
-    return await authenticate_server(sock, A, signer_of(A), "", peer=B, verify_key=key, timeout_s=5)
 
 
 def hello_frame(instance_id: bytes) -> bytes:
@@ -494,14 +490,16 @@ def test_a_link_outlasts_the_late_hello_of_a_process_that_has_ended(
         port = other.listen()
         other.endpoint.update_peers([peer(A)])
         async with nodes(first, other):
-            old = None if is_handshake_late else await dial_as_a(port)
+            old = None if is_handshake_late else await raw(port)
             first.endpoint.update_peers([peer(B, port)])
             for number in range(3):
                 first.say(B, number)
                 other.say(A, number)
             await until(lambda: len(first.numbers) == len(other.numbers) == 3)
-            await asyncio.gather(*(node.endpoint.wait_drained(5) for node in (first, other)))
-            with old or await dial_as_a(port) as sock, contextlib.suppress(OSError):
+            await asyncio.gather(
+                *(node.endpoint.wait_drained(TIMEOUT_S) for node in (first, other))
+            )
+            with old or await raw(port) as sock, contextlib.suppress(OSError):
                 sock.send(hello_frame(b"o" * 16))
                 await until(lambda: not is_handshake_late or first.endpoint.metrics.connections > 1)
             first.say(B, 3)
@@ -524,8 +522,8 @@ def test_a_late_hello_loses_no_frame_of_a_link_that_is_used_in_one_direction(
             for number in range(3):
                 other.say(A, number)
             await until(lambda: len(first.numbers) == 3)
-            await other.endpoint.wait_drained(5)
-            with await dial_as_a(port) as sock:
+            await other.endpoint.wait_drained(TIMEOUT_S)
+            with await raw(port) as sock:
                 sock.send(hello_frame(b"o" * 16))
                 await until(lambda: other.endpoint._links[A].peer_instance_id == b"o" * 16)
                 for number in range(3, 8):
@@ -544,7 +542,7 @@ def test_a_peer_holds_no_more_than_two_connections_without_a_hello(tmp_path: Pat
         async with nodes(other):
             with contextlib.ExitStack() as stack:
                 for _ in range(6):
-                    stack.enter_context(await dial_as_a(port))
+                    stack.enter_context(await raw(port))
                 await until(lambda: other.endpoint.metrics.connections == 6)
                 assert len(other.endpoint._connections) == 2
 
@@ -560,11 +558,11 @@ def test_frames_behind_a_hello_wait_for_the_pause_that_the_peer_owes(tmp_path: P
         async with nodes(other):
             with contextlib.ExitStack() as stack:
                 for number in range(1, 4):
-                    sock = stack.enter_context(await dial_as_a(port))
+                    sock = stack.enter_context(await raw(port))
                     sock.send(hello_frame(bytes([number]) * 16) + frames)
                     await until(lambda: len(other.received) >= 100)
                 await until(lambda: other.endpoint.metrics.connections == 3)
-                await asyncio.sleep(0.05)
+                await pause_task(MOMENT_S)
                 assert len(other.received) == 100
 
     real(main())

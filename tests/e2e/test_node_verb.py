@@ -13,9 +13,10 @@ from typing import Any
 import pytest
 
 from tests.support.command import call, parsed
-from tests.support.forked_command import PATIENCE_S, ForkedCommand
+from tests.support.forked_command import ForkedCommand
 from tests.support.free_ports import free_ports
 from tests.support.small_day import LIGHT, small_day, small_scenario
+from tests.support.waiting import PATIENCE_S
 from veilgrid.admin.next_day import set_toml_keys
 from veilgrid.attest.software import SoftwareProvider
 from veilgrid.community.settings import read_settings
@@ -24,7 +25,7 @@ from veilgrid.grid.lindistflow import Limits
 from veilgrid.lab.cometbft.engine import INSTALL_ADVICE, find_engine
 from veilgrid.node.masked_roles import build_masked_role
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("idle_clock")]
 DAY_ENDED = re.compile("planning has finished|converged: cost")
 
 
@@ -214,9 +215,9 @@ def test_a_sealed_day_ends_though_one_of_four_parties_is_never_started(
     """The others remember the triple that worked, for the next day."""
     options = ("--sites", "1", "--scheme", "sealed", "--parties", "4", "--validators", "0")
     nodes = grid.init(*options)
-    grid.set_patience(5)
+    grid.set_patience(3)
     for node in set(nodes) - {"party-1"}:
-        grid.start(node, "--wait", "8", "--out", str(tmp_path / "out"))
+        grid.start(node, "--wait", "4", "--out", str(tmp_path / "out"))
     codes = grid.stop_after_the_day()
     assert codes == dict.fromkeys(codes, 0), grid.log("party-2")
     assert json.loads((tmp_path / "out" / "site-1.json").read_text())["status"] == "converged"

@@ -5,11 +5,9 @@ Calls are long and every step waits for its event, so nothing depends on the mac
 
 import contextlib
 import json
-import subprocess
-import sys
+import signal
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +15,9 @@ import pytest
 from click.testing import CliRunner
 
 from tests.support.community import veilgrid
+from tests.support.forked_command import ForkedCommand, run_with_forked_nodes
 from tests.support.free_ports import free_ports
+from tests.support.waiting import PATIENCE_S, pause, wait_until
 from veilgrid.cli.study.fleet import fleet
 from veilgrid.committee.server.results_log import summarise_delivery
 from veilgrid.errors import InputError
@@ -25,27 +25,8 @@ from veilgrid.files import write_file
 
 pytestmark = pytest.mark.slow
 
-TIMEOUT_S = 300
 STORED_KWH = {"battery-1": 1.0, "battery-2": 9.0}
 """For a quarter of an hour, the first battery offers 4 kW and the second its 5 kW."""
-
-
-def wait_for(condition: Callable[[], Any]) -> Any:
-    deadline = time.monotonic() + TIMEOUT_S
-    while not (outcome := condition()):
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
-    return outcome
-
-
-@contextlib.contextmanager
-def started(*arguments: object) -> Iterator[subprocess.Popen[bytes]]:
-    command = [sys.executable, "-m", "veilgrid", *map(str, arguments)]
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
-        try:
-            yield process
-        finally:
-            process.terminate()
 
 
 @contextlib.contextmanager
@@ -60,7 +41,8 @@ def metering(folder: Path, grid: dict[str, float]) -> Iterator[None]:
             write_file(folder / f"{name}.json", text, durable=False)
 
     def repeat() -> None:
-        while not stopping.wait(0.1):
+        while not stopping.is_set():
+            pause(0.1)
             write_states()
 
     write_states()
@@ -80,7 +62,7 @@ def test_batteries_follow_a_call_and_then_the_frequency_without_the_committee(
     rows = [f"{name},household,-3,5,0" for name in STORED_KWH]
     table.write_text("\n".join(["source,tier,lower,upper,failure_probability", *rows]))
     init = ["committee", "init", folder, "--sources", table, "--function", "capacity"]
-    init += ["--duration", 900, "--every", 1, "--hold", 3600, "--patience", 120]
+    init += ["--duration", 900, "--every", 1, "--hold", 3600, "--patience", PATIENCE_S]
     with pytest.raises(InputError, match="not a process of this committee"):
         veilgrid(*init, "--dispatcher", "nobody")
     assert "--battery" in veilgrid(*init, "--dispatcher", "party-2", "--base-port", free_ports(5))
@@ -97,6 +79,9 @@ def test_batteries_follow_a_call_and_then_the_frequency_without_the_committee(
         set_points = [json.loads(path.read_text())["set_point_kw"] for path in paths]
         return set_points == pytest.approx(expected_kw, abs=0.003)
 
+    def started(*arguments: object) -> ForkedCommand:
+        return ForkedCommand(tmp_path / "log", *arguments, run=run_with_forked_nodes)
+
     grid = {"frequency_hz": 50.0}
     with contextlib.ExitStack() as stack:
         stack.enter_context(metering(tmp_path, grid))
@@ -104,21 +89,21 @@ def test_batteries_follow_a_call_and_then_the_frequency_without_the_committee(
         for name in STORED_KWH:
             files = "--battery", tmp_path / f"{name}.json", "--set-point", tmp_path / f"{name}.out"
             stack.enter_context(started("send", folder / f"invitations/{name}.invitation", *files))
-        wait_for(are_counted)
+        wait_until(are_counted)
         delivery = call("--down", 1, "--for", 1, "--measure")["delivery"]
         assert (delivery["kw"], delivery["is_delivered"]) == (1, False)  # Their meters show 0.
         assert "call for 1 kW down missed" in summarise_delivery(delivery)
         assert call("--up", 4.5)["call"]["ratio"] == pytest.approx(0.5, abs=0.001)
-        wait_for(lambda: have_set_points(2.0, 2.5))
+        wait_until(lambda: have_set_points(2.0, 2.5))
         assert call("--up", 5, "--for", 400)["reason"].startswith("only 4.49")
         text = veilgrid("committee", "call", folder, "--up", "all", "--for", 400, "--frequency")
         assert "this is 50.0% of the firm 8.99" in text
         grid["frequency_hz"] = 49.7
-        wait_for(lambda: have_set_points(4.0, 5.0))
-        committee.terminate()
+        wait_until(lambda: have_set_points(4.0, 5.0))
+        committee.send_signal(signal.SIGTERM)
         committee.wait()
         grid["frequency_hz"] = 49.895
-        wait_for(lambda: have_set_points(3.0, 3.75))
+        wait_until(lambda: have_set_points(3.0, 3.75))
 
 
 def test_the_study_runs_the_service_and_writes_its_report(tmp_path: Path) -> None:

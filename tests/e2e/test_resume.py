@@ -1,14 +1,14 @@
 """``veilgrid run --resume`` continues a killed run under the scheme that it began with."""
 
 import json
-import time
 from pathlib import Path
 
 import pytest
 
 from tests.support.command import call, parsed
-from tests.support.forked_command import TIMEOUT_S, ForkedCommand
+from tests.support.forked_command import ForkedCommand
 from tests.support.small_day import LIGHT, small_day, small_scenario
+from tests.support.waiting import wait_until
 from veilgrid.coordination.baselines import plan_central
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.scenario.folders import save_scenario
@@ -46,10 +46,7 @@ def run_and_kill(target: Path, *arguments: object, writes: int) -> None:
         process.wait_for(f"the bids of 4 sites are committed and saved in {folder};")
         process.wait_until(has_progressed)
         process.kill()
-    deadline = time.monotonic() + TIMEOUT_S
-    while any(temporary.iterdir()):
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
+    wait_until(lambda: not any(temporary.iterdir()))
 
 
 def test_a_killed_day_resumes_from_its_committed_bids(capsys, tmp_path: Path) -> None:

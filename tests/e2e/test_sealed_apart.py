@@ -6,13 +6,13 @@ import re
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
 
 from tests.support.command import call
 from tests.support.sealed_days import small
+from tests.support.waiting import TIMEOUT_S
 from veilgrid.coordination.baselines import plan_central
 from veilgrid.coordination.outcome import Interrupted, Progress
 from veilgrid.grid.lindistflow import Limits
@@ -93,10 +93,11 @@ def test_an_interrupted_run_resumes_from_the_journals_of_its_processes(
     while "are committed and saved" not in (line := process.stderr.readline()):
         assert line, "".join(lines)
         lines.append(line)
-    for _ in range(2):
-        process.send_signal(signal.SIGINT)
-        time.sleep(0.3)
-    _, stderr = process.communicate(timeout=60)
+    process.send_signal(signal.SIGINT)
+    while "stopping" not in (line := process.stderr.readline()):
+        assert line, "the command says that it stops"
+    process.send_signal(signal.SIGINT)
+    _, stderr = process.communicate(timeout=TIMEOUT_S)
     running = pids(next(line for line in lines if "processes" in line))
     assert "--resume" in stderr
     assert len(running) == 7

@@ -5,7 +5,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.support.sealed_days import small
+from tests.support.waiting import TIMEOUT_S
 from veilgrid.coordination.public.public_day import SETTINGS, PublicDay
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
@@ -17,6 +20,8 @@ from veilgrid.sealed.messages import AbortNotice, AgentOutcome, PartyOutcome
 from veilgrid.sealed.scheme import SITES
 from veilgrid.sealed.site.journal_records import SiteOutcome
 from veilgrid.secret import SystemRandomness
+
+pytestmark = pytest.mark.usefixtures("idle_clock")
 
 ROOT = Path(__file__).parents[2]
 VICTIM = NodeId("party-2")
@@ -51,8 +56,8 @@ def have_bids(deployment: Deployment) -> bool:
     )
 
 
-def site_result(deployment: Deployment, seconds: float = 120) -> Any:
-    assert deployment.wait_until(lambda: is_over(deployment), seconds)
+def site_result(deployment: Deployment) -> Any:
+    assert deployment.wait_until(lambda: is_over(deployment), TIMEOUT_S)
     results = deployment.stop(ENDS)
     outcomes: Sequence[Any] = next(result.outcomes for result in results if result.node == SITES)
     return next(outcome for outcome in outcomes if not isinstance(outcome, ProgressEvent))
@@ -62,7 +67,7 @@ def test_a_day_resumes_after_a_party_and_the_sites_were_killed_at_once() -> None
     """The journals hold the committed bids, so no site bids again and none is excluded."""
     with deployed(DAY) as deployment:
         deployment.start()
-        assert deployment.wait_until(lambda: have_bids(deployment), 60)
+        assert deployment.wait_until(lambda: have_bids(deployment), TIMEOUT_S)
         assert not is_over(deployment)
         for node in (VICTIM, SITES):
             deployment.kill(node)
@@ -76,7 +81,7 @@ def test_a_day_resumes_after_a_party_and_the_sites_were_killed_at_once() -> None
 
 def test_a_party_of_three_that_signs_a_wrong_share_ends_the_day_as_a_suspect() -> None:
     with deployed(
-        DAY, "tests.support.sealed_liar:build_liar", timeout_ns=4_000_000_000
+        DAY, "tests.support.sealed_liar:build_liar", timeout_ns=2_000_000_000
     ) as deployment:
         deployment.start()
         result = site_result(deployment)
@@ -85,9 +90,9 @@ def test_a_party_of_three_that_signs_a_wrong_share_ends_the_day_as_a_suspect() -
 
 
 def test_four_parties_finish_the_day_when_one_is_killed_midway() -> None:
-    with deployed(DAY, parties=4, timeout_ns=4_000_000_000) as deployment:
+    with deployed(DAY, parties=4, timeout_ns=2_000_000_000) as deployment:
         deployment.start()
-        assert deployment.wait_until(lambda: have_bids(deployment), 60)
+        assert deployment.wait_until(lambda: have_bids(deployment), TIMEOUT_S)
         assert not is_over(deployment)
         deployment.kill(VICTIM)
         result = site_result(deployment)

@@ -8,7 +8,6 @@ import socket
 import stat
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -18,6 +17,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from tests.support.command import call
+from tests.support.waiting import TIMEOUT_S, wait_until
 from veilgrid.cli import cli
 from veilgrid.node.health import StatusRegistry, StatusServer
 
@@ -38,12 +38,12 @@ def _serving(
     try:
         details = json.loads(process.stdout.readline())  # type: ignore[union-attr]
         address = urlsplit(details["url"])
-        connection = http.client.HTTPConnection(address.hostname, address.port, timeout=60)
+        connection = http.client.HTTPConnection(address.hostname, address.port, timeout=TIMEOUT_S)
         yield details, connection
         connection.close()
     finally:
         process.send_signal(signal.SIGINT)
-        rest, errors = process.communicate(timeout=60)
+        rest, errors = process.communicate(timeout=TIMEOUT_S)
     assert (process.returncode, rest, errors) == (0, "", "")
 
 
@@ -102,11 +102,12 @@ def test_a_deployment_is_watched_while_the_server_runs(tmp_path: Path) -> None:
             text = re.sub('status = ".*"', f'status = "{server.address}"', file.read_text())
             file.write_text(text)
         with _serving(tmp_path, "--deployment", str(grid)) as (_, connection):
-            deadline, answering = time.monotonic() + 30, []
-            while not answering and time.monotonic() < deadline:
-                details = _request(connection, "GET", "/api/processes")[1]
-                answering = [process for process in details["processes"] if process["answers"]]
-                time.sleep(0.1)
+
+            def list_answering() -> list[dict[str, Any]]:
+                processes = _request(connection, "GET", "/api/processes")[1]["processes"]
+                return [process for process in processes if process["answers"]]
+
+            answering = wait_until(list_answering)
     assert [(process["node"], process["state"]) for process in answering] == [
         ("site-1", "planning")
     ]
@@ -122,7 +123,7 @@ def test_a_token_file_is_made_for_its_owner_only(tmp_path: Path) -> None:
         assert len(token) >= 32
         assert _request(connection, "POST", "/api/runs", {"scenario": "invalid"}, token)[0] == 422
         address = urlsplit(details["url"])
-        watching = http.client.HTTPConnection(address.hostname, address.port, timeout=60)
+        watching = http.client.HTTPConnection(address.hostname, address.port, timeout=TIMEOUT_S)
         watching.request("GET", "/api/events")
         assert watching.getresponse().readline()
     watching.close()  # It was open at the end: nothing may be printed about that.
@@ -131,7 +132,7 @@ def test_a_token_file_is_made_for_its_owner_only(tmp_path: Path) -> None:
         [*SERVE, str(tmp_path), "--token-file", str(file)],
         capture_output=True,
         text=True,
-        timeout=60,
+        timeout=TIMEOUT_S,
     )
     assert done.returncode == 2
     assert "can be read by others" in done.stderr

@@ -13,16 +13,16 @@ from veilgrid.web.processes import ProcessMonitor
 
 pytestmark = [
     pytest.mark.slow,
+    pytest.mark.usefixtures("idle_clock"),
     pytest.mark.skipif(not PROGRAM, reason="mosquitto is not installed; run `make broker`"),
 ]
 
-TWO_DAYS = Programme(first=CLOCK_CHANGE - timedelta(1), count=2, patience_s=120)
-"""Every event of `make service-days`, with a signal in every hour. No timeout has to pass in real
-time, so it can be long enough for a loaded machine."""
+TWO_DAYS = Programme(first=CLOCK_CHANGE - timedelta(1), count=2)
+"""Every event of `make service-days`, with a signal in every hour."""
 
 
 def test_a_street_plans_controls_and_bills_without_its_operator(tmp_path: Path) -> None:
-    street = Street(tmp_path, TWO_DAYS)
+    street = Street(tmp_path, TWO_DAYS, is_forked=True)
     with street.running():
         street.run()
         assert len(street.missed) <= 4, street.missed

@@ -9,6 +9,7 @@ import pytest
 from distributed import LocalCluster
 
 from tests.support.short_day import six_bus_hours
+from tests.support.waiting import TIMEOUT_S
 
 pytestmark = pytest.mark.slow
 TOOLS = Path(__file__).parents[2] / "tools"
@@ -37,6 +38,6 @@ def test_a_script_prints_its_table_from_a_cluster(
         (tmp_path / name).write_bytes(content)
     arguments = [word.format(day=tmp_path) for word in words[1:]]
     command = [sys.executable, str(TOOLS / words[0]), *arguments, "--cluster", address]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=300)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S)
     assert done.returncode == 0, done.stdout + done.stderr
     assert done.stdout.count("\n| ") >= 4

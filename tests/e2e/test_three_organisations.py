@@ -20,6 +20,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.small_day import small_scenario
+from tests.support.waiting import TIMEOUT_S, wait_until
 from veilgrid.bench.network_namespaces import Namespaces
 from veilgrid.cli import main
 from veilgrid.errors import SetupError
@@ -29,7 +30,6 @@ pytestmark = pytest.mark.slow
 COMMAND = [sys.executable, "-m", "veilgrid"]
 DAYS = int(os.environ.get("VEILGRID_DAYS", "0"))
 NAMES = tuple(map(NodeId, ("dso", "coop", "third")))
-TOTAL_S = float(os.environ.get("VEILGRID_PATIENCE_S", "400"))
 AN_HOUR_BEHIND = "import time\n_now = time.time\ntime.time = lambda: _now() - 3600.0\n"
 
 
@@ -91,12 +91,8 @@ class Organisations:
         """Return how often processes of a host have said that they wait for another."""
         return len(re.findall(f"waiting: .*{node}", self.log(name)))
 
-    def wait(self, condition: Callable[[], bool], seconds: float = TOTAL_S) -> None:
-        deadline = time.monotonic() + seconds
-        while not condition():
-            logs = "\n".join(f"--- {name}\n{self.log(name)[-3000:]}" for name in NAMES)
-            assert time.monotonic() < deadline, logs
-            time.sleep(0.1)
+    def wait(self, condition: Callable[[], bool]) -> None:
+        wait_until(condition, lambda: "\n".join(f"--- {n}\n{self.log(n)[-3000:]}" for n in NAMES))
 
     def kill(self, name: NodeId, node: str) -> None:
         """End one process as a power cut would; its host starts it again."""
@@ -116,7 +112,7 @@ class Organisations:
             if process.poll() is None:
                 process.terminate()
         for process in self.running.values():
-            process.wait(60)
+            process.wait(TIMEOUT_S)
 
 
 def _made(folder: Path) -> Path:
@@ -202,7 +198,7 @@ def test_days_end_as_undisturbed_or_name_who_is_missing(organisations: Organisat
     crowd.set_up("--validators", "4")
     for name in NAMES:
         crowd.start(name, DAYS)
-    assert {process.wait(TOTAL_S) for process in crowd.running.values()} == {0}
+    assert {process.wait(TIMEOUT_S) for process in crowd.running.values()} == {0}
     undisturbed = costs(crowd, DAYS)
     for name in NAMES:
         (crowd.folder / f"{name}.log").unlink()

@@ -16,6 +16,7 @@ import pytest
 from tests.support.forked_command import ForkedCommand
 from tests.support.sealed_days import small
 from tests.support.small_day import small_day
+from tests.support.waiting import TIMEOUT_S
 from veilgrid.coordination.baselines import plan_central
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
@@ -24,6 +25,8 @@ from veilgrid.ledger.day.client import Timeouts
 from veilgrid.machine import NodeId
 from veilgrid.masked.messages import DayResult
 from veilgrid.scenario.folders import open_scenario, save_scenario
+
+pytestmark = pytest.mark.usefixtures("idle_clock")
 
 QUICK = Timeouts(worker_ns=1_000_000_000, retry_ns=500_000_000, view_ns=1_500_000_000)
 
@@ -35,11 +38,11 @@ def killed(day: Day, patience: Timeouts, site_processes: int) -> DayResult:
     """Run a day, kill a validator and a worker after its first step, return how it ended."""
     size = ProcessCounts(site_processes=site_processes)
     with running_processes(day, size, timeouts=patience) as running:
-        assert running.wait_for_step(1, 180)
+        assert running.wait_for_step(1, TIMEOUT_S)
         for name in ("validator-1", "worker-1"):
             running.deployment.kill(NodeId(name))
         assert running.result is None
-        assert running.wait(240)
+        assert running.wait(TIMEOUT_S)
         assert not running.is_running("validator-1")
         assert not running.is_running("worker-1")
         assert running.result is not None
@@ -71,7 +74,9 @@ def test_up_writes_plain_json_and_its_dashboard_shows_its_day(scheme: str, tmp_p
         os.kill(int(re.findall(r"kill -9 (\d+)", up.output)[0]), signal.SIGKILL)
         up.wait_for("-1 was ended by signal 9; it is started again")
         up.wait_for("the run has finished")
-        page = httpx.get(re.findall(r"dashboard: (\S+)", up.output)[0], trust_env=False, timeout=60)
+        page = httpx.get(
+            re.findall(r"dashboard: (\S+)", up.output)[0], trust_env=False, timeout=TIMEOUT_S
+        )
         up.send_signal(signal.SIGTERM)
         assert up.wait() == 0, up.output
     lines = (out / "events.jsonl").read_text().splitlines()

@@ -2,15 +2,15 @@
 
 import signal
 import socket
-import time
 from pathlib import Path
 
 import pytest
 
 from tests.support.community import veilgrid
-from tests.support.forked_command import TIMEOUT_S, ForkedCommand
+from tests.support.forked_command import ForkedCommand
 from tests.support.free_ports import free_ports
 from tests.support.small_day import small_scenario
+from tests.support.waiting import wait_until
 from veilgrid.community.settings import read_settings
 from veilgrid.errors import SetupError
 from veilgrid.node.process_lock import check_not_running
@@ -40,10 +40,7 @@ def test_a_second_supervisor_is_refused_and_the_processes_end_with_the_first(tmp
                 assert f"is running already with the process ID {process_id};" in second.output
         first.send_signal(signal.SIGKILL)
         assert first.wait() == -signal.SIGKILL
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while is_running(operator):
-        assert time.monotonic() < deadline_s, first.output
-        time.sleep(0.01)
+    wait_until(lambda: not is_running(operator), lambda: first.output)
     assert "the supervisor has ended" in first.output
     socket.create_server(("127.0.0.1", operator.me.port)).close()
 

@@ -2,11 +2,11 @@
 
 import os
 import signal
-import time
 from pathlib import Path
 
 import pytest
 
+from tests.support.waiting import pause
 from veilgrid.errors import Finding, InputError, SetupError, Unreachable
 from veilgrid.runtime.pool import WAIT_VARIABLE, Workers, check_workers, map_unordered
 
@@ -73,7 +73,7 @@ def test_a_cluster_gives_the_same_and_survives_the_loss_of_a_worker() -> None:
 def slowly(number: int) -> tuple[int, int]:
     """Return the square and the id of the process that computed it."""
     result = squared(number)
-    time.sleep(0.05)
+    pause(0.05)
     return result, os.getpid()
 
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from tests.support.waiting import TIMEOUT_S
 from veilgrid.runtime.supervisor import lifecycle
 from veilgrid.runtime.supervisor.lifecycle import (
     Launched,
@@ -16,7 +17,6 @@ from veilgrid.runtime.supervisor.lifecycle import (
     spawn_python,
 )
 
-TIMEOUT_S = 120.0
 IDLE = "import signal; signal.pause()"
 
 

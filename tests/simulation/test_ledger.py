@@ -20,6 +20,7 @@ from tests.support.ledger_runs import (
 )
 from tests.support.ledger_world import REPLICAS
 from tests.support.sweep_size import sweep_size
+from tests.support.waiting import TIMEOUT_S
 from veilgrid.runtime.simulator import NO_FAULTS, Violation, World, replay_command, sweep
 
 ROOT = Path(__file__).parents[2]
@@ -131,7 +132,7 @@ def test_the_command_that_a_failing_seed_names_takes_the_same_steps() -> None:
     """A command that replays a different run would mislead debugging."""
     command = shlex.split(replay_command(with_twins, 5))
     done = subprocess.run(
-        [sys.executable, *command[1:]], cwd=ROOT, capture_output=True, text=True, timeout=120
+        [sys.executable, *command[1:]], cwd=ROOT, capture_output=True, text=True, timeout=TIMEOUT_S
     )
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout)["digest"] == with_twins(5).digest

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from tests.support.waiting import MOMENT_S, TIMEOUT_S
 from veilgrid.errors import Unreachable
 from veilgrid.runtime.audit_log import fresh_signer
 from veilgrid.source import messages as wire
@@ -63,16 +64,16 @@ def both(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Any,
 def test_no_second_message_is_made_for_a_round(both: tuple[Any, Coordinator]) -> None:
     """Both would have the same masks, and their difference is that of the readings' bits."""
     sender, coordinator = both
-    assert sender.send(sender.wait_for_round(30), 2.0) is None
+    assert sender.send(sender.wait_for_round(TIMEOUT_S), 2.0) is None
     with pytest.raises(Unreachable, match="round 1 is offered after round 1"):
-        sender.wait_for_round(0.5)
+        sender.wait_for_round(MOMENT_S)
     assert len(coordinator.readings) == 1
 
 
 def test_nothing_is_sent_before_every_party_has_the_keys(both: tuple[Any, Coordinator]) -> None:
     sender, coordinator = both
     coordinator.signers = [*PARTIES[:2], PARTIES[0]]
-    assert sender.send(sender.wait_for_round(30), 2.0) is None
+    assert sender.send(sender.wait_for_round(TIMEOUT_S), 2.0) is None
     assert coordinator.readings == []
 
 
@@ -109,7 +110,7 @@ def test_of_a_long_figure_a_source_believes_its_own_signed_pages(
         )
 
     coordinator.request = answered
-    result = sender.send(sender.wait_for_round(30), 2.0)
+    result = sender.send(sender.wait_for_round(TIMEOUT_S), 2.0)
     assert not result.is_counted
     assert ("not signed" if lie else "left out") in result.reason
     assert result.figure.get("rejected") == (None if lie else rejected[:1])

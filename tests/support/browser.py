@@ -19,12 +19,12 @@ from selenium.webdriver.support.ui import WebDriverWait
 
 from tests.support.changing_community import ChangingCommunity, create_hosts
 from tests.support.connected_home import ZONE, plan
+from tests.support.waiting import TIMEOUT_S
 from veilgrid.admin.members.host import Host
 
 BROWSER, DRIVER = shutil.which("chromium"), shutil.which("chromedriver")
 SCREENS = ((1280, 800), (390, 844))
 """The width and height of a desktop and of a phone. Every page is checked on both."""
-TIMEOUT_S = 120
 
 
 @contextmanager

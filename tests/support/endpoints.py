@@ -4,14 +4,16 @@ import asyncio
 import contextlib
 import socket
 import struct
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Coroutine
 from functools import cache
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.support.idle_clock import run_on_idle_loop
 from tests.support.node_machines import MESSAGES, Vote
+from tests.support.waiting import MOMENT_S, TIMEOUT_S, until
 from veilgrid.errors import HandshakeFailed, Unreachable
 from veilgrid.machine import NodeId
 from veilgrid.pki import Authority
@@ -40,6 +42,7 @@ class Proxy:
         self._writers: set[asyncio.StreamWriter] = set()
         self._open = asyncio.Event()
         self._open.set()
+        self._open_count = 0
         self.connections = 0
         self.port = 0
 
@@ -52,18 +55,24 @@ class Proxy:
         self._server.close()
         self._open.set()
         self.cut()
-        await asyncio.sleep(0.05)
+        await until(lambda: not self._open_count)
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.connections += 1
+        self._open_count += 1
+        writers = [writer]
         self._writers.add(writer)
         with contextlib.suppress(OSError):
             far_reader, far_writer = await asyncio.open_connection("127.0.0.1", self._target)
+            writers.append(far_writer)
             self._writers.add(far_writer)
+            if not self._server.is_serving():
+                self.cut()
             await asyncio.gather(self._pipe(reader, far_writer), self._pipe(far_reader, writer))
-        for first in (writer, far_writer):
-            self._writers.discard(first)
-            first.close()
+        for each in writers:
+            self._writers.discard(each)
+            each.close()
+        self._open_count -= 1
 
     async def _pipe(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError):
@@ -143,23 +152,17 @@ async def pair(
     if proxied is not None:
         proxied._target, port = port, proxied.port
     first.endpoint.update_peers([peer(B, port)])
-    await first.endpoint.wait_connected(5)
-    await other.endpoint.wait_connected(5)
+    await first.endpoint.wait_connected(TIMEOUT_S)
+    await other.endpoint.wait_connected(TIMEOUT_S)
     return first, other
-
-
-async def until(condition: Callable[[], bool], timeout_s: float = 10) -> None:
-    async with asyncio.timeout(timeout_s):
-        while not condition():
-            await asyncio.sleep(0.002)
 
 
 async def refusal(node: Node) -> HandshakeFailed:
     """Return why ``node`` is refused by its peers."""
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(TIMEOUT_S):
         while True:
             try:
-                await node.endpoint.wait_connected(0.02)
+                await node.endpoint.wait_connected(MOMENT_S / 10)
             except HandshakeFailed as error:
                 return error
             except Unreachable:
@@ -169,7 +172,7 @@ async def refusal(node: Node) -> HandshakeFailed:
 
 def real(main: Coroutine[Any, Any, None]) -> None:
     async def bounded() -> None:
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(TIMEOUT_S):
             await main
 
-    asyncio.run(bounded())
+    run_on_idle_loop(bounded())

@@ -9,20 +9,17 @@ import multiprocessing
 import os
 import signal
 import tempfile
-import time
-from collections.abc import Callable, Mapping
+import traceback
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
+from typing import Any
 
+from tests.support import idle_clock
+from tests.support.shifted_clock import SHIFT_VARIABLE
+from tests.support.waiting import TIMEOUT_S, wait_until
 from veilgrid.cli import main
-
-TIMEOUT_S = 300.0
-"""A test gives up on an event after this time, so that a hanging process cannot stop the suite."""
-
-PATIENCE_S = round(4 * TIMEOUT_S)
-"""The ``patience_s`` and ``--wait`` of a test in which nobody is to be taken for silent.
-
-The test gives up before a timeout excludes anybody, but not before a lost message is repeated.
-"""
+from veilgrid.node import supervise
 
 _CONTEXT = multiprocessing.get_context("forkserver")
 _CONTEXT.set_forkserver_preload([__name__, "pytest", "tests.support.preloaded"])
@@ -52,7 +49,7 @@ class ForkedCommand:
     def __exit__(self, *_: object) -> None:
         """Let the command stop its own children, and kill it if it does not."""
         self.send_signal(signal.SIGTERM)
-        self._process.join(30)
+        self._process.join(TIMEOUT_S)
         self.kill()
 
     @property
@@ -63,16 +60,17 @@ class ForkedCommand:
     def is_running(self) -> bool:
         return self._process.is_alive()
 
-    def wait_until(self, condition: Callable[[], bool]) -> None:
+    @property
+    def pid(self) -> int:
+        return self._process.pid
+
+    def poll(self) -> int | None:
+        """Return the exit code, or None while it runs."""
+        return self._process.exitcode
+
+    def wait_until(self, condition: Callable[[], object]) -> None:
         """Wait for a condition that must come true before the process ends."""
-        deadline = time.monotonic() + TIMEOUT_S
-        while True:
-            was_running = self._process.is_alive()
-            if condition():
-                return
-            assert was_running, self.output
-            assert time.monotonic() < deadline, self.output
-            time.sleep(0.01)
+        wait_until(condition, lambda: self.output, is_possible=self._process.is_alive)
 
     def wait_for(self, text: str) -> None:
         self.wait_until(lambda: text in self.output)
@@ -105,4 +103,39 @@ def _run(
     with log.open("ab") as file:
         os.dup2(file.fileno(), 1)
         os.dup2(file.fileno(), 2)
+    if idle_clock.is_running():
+        idle_clock.install_timers()
+        if SHIFT_VARIABLE not in environment:  # A shifted clock builds on the idle one.
+            idle_clock.install()
     run(arguments)
+
+
+def run_with_forked_nodes(arguments: list[str], run: Callable[[list[str]], None] = main) -> None:
+    """Run the command line, and let ``up`` fork its processes, each of which calls ``run``."""
+    supervise.spawn_python = partial(_fork_node, run)
+    main(arguments)
+
+
+def _fork_node(
+    run: Callable[[list[str]], None],
+    arguments: Sequence[str],
+    *,
+    env: Mapping[str, str],
+    **options: Any,
+) -> int:
+    """Do what ``spawn_python`` does for ``-m veilgrid node``, but without importing anything."""
+    if process_id := os.fork():
+        return process_id
+    code = 70
+    try:
+        os.setsid()
+        os.environ.update(env)
+        (lifeline,) = options["pass_fds"]
+        os.close(lifeline + 1)  # The pipe's other end belongs to the supervisor alone.
+        run(list(arguments[2:]))
+    except SystemExit as ended:
+        code = int(ended.code or 0)
+    except BaseException:  # noqa: BLE001 - nothing may return into the supervisor's code
+        traceback.print_exc()
+    finally:
+        os._exit(code)

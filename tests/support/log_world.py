@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -84,6 +84,10 @@ def charter_change(state, *, without=(), adding=(), **rules) -> ChangeCharter:
 @dataclass(frozen=True, kw_only=True)
 class _Settings(Settings):
     key_name: str
+
+    @cached_property
+    def state_folder(self) -> Path:
+        return super().state_folder
 
     def signer(self):
         return signer_of(self.key_name)

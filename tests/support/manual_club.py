@@ -13,24 +13,22 @@ import signal
 import subprocess
 import sys
 import time
-import traceback
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from datetime import datetime
 from functools import partial
 from pathlib import Path
-from typing import Any
 from zoneinfo import ZoneInfo
 
 from tests.support.file_owners import record_writes
-from tests.support.forked_command import ForkedCommand
+from tests.support.forked_command import ForkedCommand, run_with_forked_nodes
 from tests.support.shifted_clock import ShiftedClock, skip_long_waits
+from tests.support.waiting import pause, wait_until
 from veilgrid.cli import main
 from veilgrid.community.log.folder import read_state
 from veilgrid.community.log.view import LogState
 from veilgrid.community.settings import read_settings
 from veilgrid.errors import VeilgridError
-from veilgrid.node import supervise
 from veilgrid.node.health import query_health
 
 PAGE = (Path(__file__).parents[2] / "docs" / "operator.md").read_text("utf-8")
@@ -38,7 +36,6 @@ COMMANDS = re.findall(r"^    (\S.*)$", PAGE, re.MULTILINE)
 ANSWERS = dict(re.findall(r"^\| `(--[a-z-]+)` \| `([^`]+)` \|", PAGE, re.MULTILINE))
 """The example answer to each question of ``init``, by its option."""
 ZONE = ZoneInfo(ANSWERS["--zone"])
-TIMEOUT_S = 900.0
 _PROMPT = re.compile(r"\((--[a-z-]+)\)\??(?: \[[^\]]*\])?: $")
 
 
@@ -52,28 +49,12 @@ def _run(folder: Path, terminal: str, arguments: list[str]) -> None:
         sys.stdin = open(0, closefd=False)  # noqa: SIM115 - it lasts as long as the process
     with ShiftedClock(folder / "clock").installed():
         skip_long_waits()
-        supervise.spawn_python = _fork_node
-        main(arguments)
+        run_with_forked_nodes(arguments, _run_node)
 
 
-def _fork_node(arguments: Sequence[str], *, env: Mapping[str, str], **options: Any) -> int:
-    """Do what ``spawn_python`` does for ``-m veilgrid node``, but without importing anything."""
-    if process_id := os.fork():
-        return process_id
-    code = 70
-    try:
-        os.setsid()
-        os.environ.update(env)
-        record_writes(Path(f"{Path(arguments[3]).stem}.writes"))
-        (lifeline,) = options["pass_fds"]
-        os.close(lifeline + 1)  # The pipe's other end belongs to the supervisor alone.
-        main(list(arguments[2:]))
-    except SystemExit as ended:
-        code = int(ended.code or 0)
-    except BaseException:  # noqa: BLE001 - nothing may return into the supervisor's code
-        traceback.print_exc()
-    finally:
-        os._exit(code)
+def _run_node(arguments: list[str]) -> None:
+    record_writes(Path(f"{Path(arguments[1]).stem}.writes"))
+    main(arguments)
 
 
 class Club:
@@ -145,7 +126,7 @@ class Club:
             except BlockingIOError:
                 if not was_running:
                     break
-                time.sleep(0.01)
+                pause(0.01)
                 continue
             if prompt := _PROMPT.search(shown):
                 assert prompt[1] in unused, shown
@@ -174,15 +155,22 @@ class Club:
         A process thus repeats a lost message soon, and the clock does not run far on a slow host.
         """
         began_s, next_skip_s = time.monotonic(), 1.0
-        while not is_done():
+
+        def check() -> object:
+            nonlocal next_skip_s
+            if done := is_done():
+                return done
             waited_s = time.monotonic() - began_s
-            if waited_s > TIMEOUT_S or not all(host.is_running for host in self.hosts.values()):
-                logs = "".join(host.output[-2500:] for host in self.hosts.values())
-                raise AssertionError(f"{what} has not happened\n{logs}")
             if skip_s and waited_s > next_skip_s:
                 next_skip_s = 2 * waited_s
                 self.let_time_pass(skip_s)
-            time.sleep(0.25)
+            return False
+
+        def explain() -> str:
+            return f"{what}\n" + "".join(host.output[-2500:] for host in self.hosts.values())
+
+        hosts = self.hosts.values()
+        wait_until(check, explain, is_possible=lambda: all(host.is_running for host in hosts))
 
     def _settings(self, host: str, node: str):
         return read_settings(self.folder / host / "nodes" / f"{node}.toml")

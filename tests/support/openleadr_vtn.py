@@ -16,7 +16,6 @@ import ssl
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -24,6 +23,7 @@ from typing import Any
 
 from nacl import pwhash
 
+from tests.support.waiting import wait_until
 from veilgrid.admin.operator.openadr import OpenAdrServer
 from veilgrid.community.daily.calendar import horizon_on
 from veilgrid.community.daily.sources import Source
@@ -47,9 +47,11 @@ def running(command: list[Any], is_ready: list[Any], **options: Any) -> Iterator
     """Run a server until the block ends; the command `is_ready` succeeds once it answers."""
     with subprocess.Popen(command, stdout=sys.stderr, **options) as process:
         try:
-            while subprocess.run(is_ready, capture_output=True, check=False).returncode:
-                assert process.poll() is None, f"{command[0]} has ended"
-                time.sleep(0.5)
+            wait_until(
+                lambda: not subprocess.run(is_ready, capture_output=True, check=False).returncode,
+                lambda: command[0],
+                is_possible=lambda: process.poll() is None,
+            )
             yield
         finally:
             process.terminate()

@@ -32,9 +32,11 @@ import paho.mqtt.client as mqtt
 import pandas as pd
 
 from tests.e2e.test_device_link import mosquitto
+from tests.support import idle_clock
 from tests.support.community import veilgrid
+from tests.support.forked_command import ForkedCommand
 from tests.support.free_ports import free_ports
-from tests.support.shifted_clock import ShiftedClock
+from tests.support.shifted_clock import SHIFT_VARIABLE, ShiftedClock, run_on_shifted_clock
 from tests.support.simulated_homes import (
     ZONE,
     Home,
@@ -42,6 +44,7 @@ from tests.support.simulated_homes import (
     record_street,
     select,
 )
+from tests.support.waiting import wait_until
 from veilgrid import bill
 from veilgrid.admin.next_day import set_toml_keys
 from veilgrid.billing.archive import load_period
@@ -67,7 +70,6 @@ ORGANISATIONS = ("coop", "third", "fourth")
 JOINER, LEAVER, BUYER, ABSENTEE, SUCCESSOR = "fay", "emil", "fourth", "dora", "town"
 OPERATORS_NODES = ("operator", "party-1", "site-1")
 CLOCK_CHANGE = date(2025, 3, 30)
-TIMEOUT_S = 400.0
 _OFFSET = 20
 COUNTED = "coop"
 """With a signal in every hour, this member is billed from its counters, and not from files."""
@@ -78,7 +80,8 @@ _INTAKE_S = 5
 """The parties wait this long for offers."""
 _LEAD_S = 20
 """Readings are published this long before a slot of the signal begins."""
-_SIGNAL_TIMEOUT_S = 90.0
+_SIGNAL_LIMIT_S = 90.0
+_REPEAT_S = 2.0
 _ROOT = Path(__file__).parents[2]
 
 
@@ -121,16 +124,21 @@ class _QuietFiles(SimpleHTTPRequestHandler):
 
 
 class Street:
-    """The folders, processes, clock and simulated homes of a community."""
+    """The folders, processes, clock and simulated homes of a community.
 
-    def __init__(self, folder: Path, programme: Programme) -> None:
+    It needs a running `tests.support.idle_clock`. With ``is_forked``, processes start faster but
+    share memory, so that ``peak_mb`` is not that of a deployment.
+    """
+
+    def __init__(self, folder: Path, programme: Programme, *, is_forked: bool = False) -> None:
+        self._is_forked = is_forked
         self.folder, self.dso, self.programme = folder, folder / "dso", programme
         self.history = record_street(folder / "recorded", 1 + (programme.count + 23) // 42)
         self.recorded = self.history.scenario
         self.homes = {name: Home(self.recorded, bus) for name, bus in BUSES.items()}
         self.broker = Broker(host="127.0.0.1", port=free_ports(1))
         self.client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2)
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.processes: dict[str, subprocess.Popen[bytes] | ForkedCommand] = {}
         self.setpoints: dict[str, dict] = {}
         self.counted = [COUNTED] * (len(programme.signal_hours) == 24)
         self.has_operator = True
@@ -216,7 +224,7 @@ class Street:
     def await_submissions(self, topic: Topic, names: list[str]) -> TopicState:
         """Wait until some members have submitted to a topic of the log."""
         nodes = {f"{name}-site" for name in names}
-        self.wait(lambda: nodes <= self.log_state().topic(topic).submissions.keys(), topic.key, 0.5)
+        self.wait(lambda: nodes <= self.log_state().topic(topic).submissions.keys(), topic.key)
         return self.log_state().topic(topic)
 
     def data_folder(self, name: str) -> Path:
@@ -235,13 +243,20 @@ class Street:
         return changes[-1].split()[0] if changes[1:] else ""
 
     def start(self, *nodes: str) -> None:
+        variables = {SHIFT_VARIABLE: str(self.clock.path)}
         for node in nodes:
-            config = self.host(node) / "nodes" / f"{node}.toml"
-            with (self.folder / f"{node}.log").open("ab") as log:
+            arguments = "node", self.host(node) / "nodes" / f"{node}.toml"
+            log_path = self.folder / f"{node}.log"
+            if self._is_forked:
+                self.processes[node] = ForkedCommand(
+                    log_path, *arguments, run=run_on_shifted_clock, **variables
+                )
+                continue
+            with log_path.open("ab") as log:
                 self.processes[node] = subprocess.Popen(
-                    [sys.executable, "-m", "tests.support.shifted_clock", "node", config],
+                    [sys.executable, "-m", "tests.support.shifted_clock", *arguments],
                     cwd=_ROOT,
-                    env=child_environment() | {"CLOCK_SHIFT_FILE": str(self.clock.path)},
+                    env=child_environment() | variables,
                     stdout=log,
                     stderr=subprocess.STDOUT,
                 )
@@ -255,7 +270,7 @@ class Street:
         before = len(self.log(node))
         self.start(node)
         self.wait(lambda: "ready for live sums" in self.log(node)[before:], f"the start of {node}")
-        time.sleep(5)  # Its peers dial again after at most two seconds, and log nothing about it.
+        idle_clock.let_settle(3)  # Its peers dial again within two seconds, and log nothing.
 
     def kill(self, *nodes: str) -> None:
         for node in nodes:
@@ -297,25 +312,25 @@ class Street:
                 self.price_server.server_close()
 
     def wait(
-        self,
-        is_done: Callable[[], object],
-        what: str,
-        pause_s: float = 0.1,
-        repeat: Callable[[], object] = bool,
+        self, is_done: Callable[[], object], what: str, repeat: Callable[[], object] = bool
     ) -> float:
         """Wait for a condition and return the seconds that it took; call ``repeat`` meanwhile."""
-        began = repeated = time.monotonic()
-        while not is_done():
-            waited_s = time.monotonic() - began
-            is_alive = all(process.poll() is None for process in self.processes.values())
-            if not is_alive or waited_s > TIMEOUT_S:
-                logs = "".join(self.log(node)[-1500:] for node in self.processes)
-                raise AssertionError(f"{what} has not happened; {self.setpoints}\n{logs}")
-            if time.monotonic() - repeated > 2:
-                repeated = time.monotonic()
+        began_s, repeated_s = time.monotonic(), idle_clock.now()
+
+        def check() -> object:
+            nonlocal repeated_s
+            if not (done := is_done()) and idle_clock.now() - repeated_s > _REPEAT_S:
+                repeated_s = idle_clock.now()
                 repeat()
-            time.sleep(pause_s)
-        return time.monotonic() - began
+            return done
+
+        def explain() -> str:
+            logs = "".join(self.log(node)[-1500:] for node in self.processes)
+            return f"{what}; {self.setpoints}\n{logs}"
+
+        processes = self.processes.values()
+        wait_until(check, explain, is_possible=lambda: all(p.poll() is None for p in processes))
+        return time.monotonic() - began_s
 
     def publish_prices(self, number: int) -> None:
         moment = self.recorded.horizon.local_time
@@ -343,14 +358,14 @@ class Street:
             typical.write(self.data_folder(BUYER))
         if number == self.programme.leaves:
             self.type_command("member", "leave", self.folder / LEAVER)
-            self.wait(lambda: self.log_state().members[f"{LEAVER}-site"].end_day, "the leave", 0.5)
+            self.wait(lambda: self.log_state().members[f"{LEAVER}-site"].end_day, "the leave")
 
     def check_plans(self, number: int) -> None:
         """Wait for a day's plans and sums, in which all members take part."""
         day, names = self.day(number), self.programme.members(number)
         topic = Topic("run", str(day))
         if not self.has_operator and not self.await_submissions(topic, names).is_closed:
-            time.sleep(1)  # The other parties see the last declaration too.
+            idle_clock.let_settle(1)  # The other parties see the last declaration too.
             self.let_time_pass(self.programme.patience_s)
         paths = [self.folder / name / "plans" / str(day) / f"{name}-site.json" for name in names]
         self.wait(lambda: all(path.exists() for path in paths), f"the plan of {day}")
@@ -399,7 +414,7 @@ class Street:
                     self.client.publish(f"veilgrid/sites/{BUSES[name]}/meter/export_kwh/set", mark)
 
             publish()
-            self.wait(partial(self._has_answered, names, mark), "an answer by MQTT", 0.02, publish)
+            self.wait(partial(self._has_answered, names, mark), "an answer by MQTT", publish)
 
     def _has_answered(self, names: list[str], mark: str) -> bool:
         return all(mark in self.taken.get(BUSES[name], "") for name in names)
@@ -419,23 +434,20 @@ class Street:
         self.synchronise(names)
 
     def await_signal(self, names: list[str], start_s: float) -> None:
-        """Start a slot, and wait for its commands. On a loaded machine, a slot may fail."""
+        """Start a slot, and wait for its commands or until it has failed."""
 
         def counts() -> list[int]:
             return [self.health(f"{name}-site")["sums"].get("finished", 0) for name in names]
 
         def is_over() -> bool:
-            if time.monotonic() - began > _SIGNAL_TIMEOUT_S:
+            if idle_clock.now() - began_s > _SIGNAL_LIMIT_S:
                 self.missed.append(str(datetime.fromtimestamp(start_s, ZONE)))
                 return True
             return bool(np.greater(counts(), before).all())
 
-        before, began = counts(), time.monotonic()
+        before, began_s = counts(), idle_clock.now()
         self.set_clock(start_s)
-        time.sleep(1.0)  # An idle process takes this long to notice that the clock has jumped.
-        for _ in range(3):  # This takes as long as the offers do, on a loaded machine too.
-            time.sleep(0.2)
-            self.synchronise(names)
+        idle_clock.let_settle()  # The sites send their offers.
         self.set_clock(max(self.clock.now(), start_s + _INTAKE_S))
         self.waits_s.append(self.wait(is_over, "the signal"))
         self.synchronise(names)
@@ -546,22 +558,22 @@ class Street:
         proposal = ("charter", "replace", self.folder / "coop", "party-1", request, "--json")
         change = json.loads(self.type_command(*proposal).splitlines()[-1])
         self.type_command("join", town, change["bundle"])
-        self.wait(lambda: self.log_state().proposals, "the proposal", 0.5)
+        self.wait(lambda: self.log_state().proposals, "the proposal")
         nodes = [path.stem for path in sorted(town.glob("keys/*.seed"))]
         self.start(*nodes)
         for name in ORGANISATIONS[1:]:
             self.type_command("charter", "approve", self.folder / name, change["id"])
-        self.wait(lambda: len(self.log_state().charters) == 2, "the approval", 0.5)
+        self.wait(lambda: len(self.log_state().charters) == 2, "the approval")
         party, first = f"{SUCCESSOR}-party", count + 1
         assert self.log_state().charters[-1].start_day == str(self.day(first))
         settings = read_settings(town / "nodes" / f"{party}.toml")
-        self.wait(lambda: read_state(settings), "the new party's copy of the log", 0.5)
+        self.wait(lambda: read_state(settings), "the new party's copy of the log")
         self.close_gate(first)
         self.check_plans(first)
         self.set_clock(self.time_s(first, 0))
-        self.wait(lambda: party in self.log_state().clocks, "the new party's first vote", 0.5)
+        self.wait(lambda: party in self.log_state().clocks, "the new party's first vote")
         hosts = (*ORGANISATIONS, SUCCESSOR)
-        self.wait(lambda: all(party in self.replicas(h) for h in hosts), "the handover", 0.5)
+        self.wait(lambda: all(party in self.replicas(h) for h in hosts), "the handover")
 
     def replicas(self, host: str) -> list[str]:
         """Return the parties that order the log, as a host's party has stored them."""
@@ -596,6 +608,8 @@ class Street:
         """Live through all days, up to the last bill."""
         count = self.programme.count
         self.check_plans(0)
+        self.let_time_pass(60)
+        idle_clock.let_settle(1)  # The controllers load the plan, without which no reading counts.
         for number in range(count):
             began, followed = time.monotonic(), self.live_hours + self.local_hours
             self.run_day(number)
@@ -721,7 +735,7 @@ def main(count: int, folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as scratch:
+    with tempfile.TemporaryDirectory() as scratch, idle_clock.running(Path(scratch)):
         days, place = (*sys.argv[1:], *("40", scratch)[len(sys.argv) - 1 :])
         Path(place).mkdir(exist_ok=True)
         main(int(days), Path(place))

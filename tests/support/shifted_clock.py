@@ -2,7 +2,8 @@
 
     CLOCK_SHIFT_FILE=FILE python -m tests.support.shifted_clock COMMAND ...
 
-runs `veilgrid COMMAND ...` on that clock. Timeouts use the monotonic clock and stay real.
+runs `veilgrid COMMAND ...` on that clock. Timers are not shifted. Between jumps it runs at the pace
+of `tests.support.idle_clock` if the test uses that, and else at the real pace.
 Certificates are issued on the shifted clock. OpenSSL only knows the system's clock, so its check
 of their dates is replaced by the same check on the shifted one, at the end of each handshake.
 """
@@ -20,6 +21,12 @@ from typing import Any
 
 from cryptography.x509 import CertificateBuilder
 
+from tests.support import idle_clock
+from veilgrid.runtime.driver import Driver
+
+SHIFT_VARIABLE = "CLOCK_SHIFT_FILE"
+_POLL_S = 0.1
+"""A process notices a jump after at most this time."""
 _NO_CHECK_TIME = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME."""
 _system_time = time.time
@@ -36,16 +43,17 @@ class ShiftedClock:
 
     def __init__(self, path: Path) -> None:
         self.path = path
+        self._read_base = idle_clock.now if idle_clock.is_running() else _system_time
         if not path.exists():
             path.write_bytes(bytes(8))
         with path.open("r+b") as file:
             self._shift_s = memoryview(mmap.mmap(file.fileno(), 8)).cast("d")
 
     def now(self) -> float:
-        return _system_time() + self._shift_s[0]
+        return self._read_base() + self._shift_s[0]
 
     def set(self, moment: datetime) -> None:
-        self._shift_s[0] = moment.timestamp() - _system_time()
+        self._shift_s[0] = moment.timestamp() - self._read_base()
 
     @contextlib.contextmanager
     def installed(self) -> Iterator[None]:
@@ -70,7 +78,9 @@ class ShiftedClock:
 
         def shift_date(name: str) -> Any:
             method = getattr(CertificateBuilder, name)
-            return lambda builder, at: method(builder, at + timedelta(seconds=self._shift_s[0]))
+            return lambda builder, at: method(
+                builder, at + timedelta(0, self.now() - _system_time())
+            )
 
         patches = [
             (time, "time", self.now),
@@ -93,6 +103,7 @@ def skip_long_waits() -> None:
     from veilgrid.home.devices import agent, live_site, mqtt_link
     from veilgrid.node import main as node
 
+    _wake_after_jumps()
     # Two long waits on the monotonic clock: for maintenance, and for a party that is gone.
     maintenance._WAKE_S, options = 5.0, node.ServeOptions
     node.ServeOptions = lambda **values: options(**values | {"grace_s": 1.0})
@@ -107,13 +118,39 @@ def skip_long_waits() -> None:
     Schedule.__init__ = set_up_hourly
 
 
-def main() -> None:
-    with ShiftedClock(Path(os.environ["CLOCK_SHIFT_FILE"])).installed():
-        from veilgrid.cli import main as run
+def _wake_after_jumps() -> None:
+    """Let the timer of the services' next deadline follow the wall clock."""
+    from veilgrid.community.process import WAKE
+
+    set_other_timer = Driver._set_timer
+
+    def set_timer(driver: Driver, name: str, delay_ns: int) -> None:
+        set_other_timer(driver, name, delay_ns)
+        if name == WAKE:
+            now_s = time.time()
+            driver._timers[name].cancel()
+            check_later(driver, now_s, now_s + delay_ns / 1e9, min(delay_ns / 1e9, _POLL_S))
+
+    def check_later(driver: Driver, since_s: float, due_s: float, delay_s: float) -> None:
+        driver._timers[WAKE] = driver._loop.call_later(delay_s, check, driver, since_s, due_s)
+
+    def check(driver: Driver, since_s: float, due_s: float) -> None:
+        if since_s - 1 <= (now_s := time.time()) < due_s:
+            check_later(driver, since_s, due_s, min(max(due_s - now_s, _POLL_S / 4), _POLL_S))
+        else:
+            driver._fire(WAKE)
+
+    Driver._set_timer = set_timer
+
+
+def run_on_shifted_clock(arguments: list[str]) -> None:
+    """Run the command line on the clock that the environment names."""
+    with ShiftedClock(Path(os.environ[SHIFT_VARIABLE])).installed():
+        from veilgrid.cli import main
 
         skip_long_waits()
-        sys.exit(run())
+        main(arguments)
 
 
 if __name__ == "__main__":
-    main()
+    run_on_shifted_clock(sys.argv[1:])

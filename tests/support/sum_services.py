@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import date, timedelta
+from functools import cached_property
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -47,6 +48,10 @@ def signer_of(node: str) -> Signer:
 
 @dataclass(frozen=True, kw_only=True)
 class _Settings(Settings):
+    @cached_property
+    def state_folder(self) -> Path:
+        return super().state_folder
+
     def signer(self) -> Signer:
         return signer_of(self.node)
 

@@ -14,6 +14,7 @@ from urllib.parse import unquote
 import httpx
 from starlette.applications import Starlette
 
+from tests.support.waiting import TIMEOUT_S
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.secret import Secret
 from veilgrid.web.app import PlanningSettings, create_app
@@ -156,7 +157,7 @@ def visible_english(html: str) -> list[str]:
 
 async def until(feed: EventFeed, condition: Callable[[], object]) -> None:
     """Wait until ``condition`` holds, checking it again after each event of the feed."""
-    async with asyncio.timeout(600), aclosing(feed.stream(0)) as stream:
+    async with asyncio.timeout(TIMEOUT_S), aclosing(feed.stream(0)) as stream:
         while not condition():
             await anext(stream)
 

@@ -15,6 +15,7 @@ import uvicorn
 
 from tests.support.community import veilgrid
 from tests.support.running_community import TODAY, RunningCommunity
+from tests.support.waiting import TIMEOUT_S
 from tests.support.web_client import TOKEN, Browser
 from veilgrid.runtime.socket_owner import NOBODY, connection_owner
 from veilgrid.secret import Secret
@@ -83,7 +84,7 @@ def application_of(community, command: str, *options: str):
         patch.setattr("veilgrid.cli.home.node", lambda **_: 0)
         patch.setattr("signal.signal", lambda *_: None)
         veilgrid(command, folder, *options)
-        return served.get(timeout=60)
+        return served.get(timeout=TIMEOUT_S)
 
 
 def request_all(app, client, requests) -> dict[tuple[str, str], httpx.Response]:
@@ -160,7 +161,9 @@ needs_socket_tables = pytest.mark.skipif(
 @needs_socket_tables
 def test_a_proxy_that_leaves_no_trace_in_its_requests_is_known_by_its_user(community, monkeypatch):
     def status() -> int:
-        with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
+        with closing(
+            http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_S)
+        ) as connection:
             connection.request("GET", "/api/version")
             return connection.getresponse().status
 

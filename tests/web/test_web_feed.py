@@ -9,6 +9,7 @@ from pathlib import Path
 import httpx
 import pytest
 
+from tests.support.waiting import TIMEOUT_S
 from tests.support.web_client import application, get, until, with_client
 from veilgrid.errors import InputError
 from veilgrid.secret import Secret
@@ -22,7 +23,7 @@ def _data(text: str) -> list[dict[str, object]]:
 
 
 async def _next(stream: AsyncIterator[bytes]) -> bytes:
-    return await asyncio.wait_for(anext(stream), 10)
+    return await asyncio.wait_for(anext(stream), TIMEOUT_S)
 
 
 def test_events_come_in_order_and_a_client_resumes_after_its_last_event(folder: Path) -> None:
