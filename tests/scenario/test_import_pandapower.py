@@ -238,7 +238,9 @@ SHIPPED = (
 
 
 @pytest.mark.parametrize("name", SHIPPED)
-def test_voltages_match_pandapower_on_its_example_networks(name) -> None:
+def test_voltages_match_pandapower_on_its_example_networks(name, monkeypatch) -> None:
+    # Some examples run a power flow, for which pandapower would spend seconds on compiling.
+    monkeypatch.setattr("pandapower.auxiliary._check_if_numba_is_installed", lambda: False)
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")
         net = getattr(pp.networks, name)()
