@@ -33,7 +33,7 @@ class Balance:
     """The rules for the directions of the meters on one horizon. They raise what is unclear."""
 
     def __init__(self, horizon: Horizon, options: MeterOptions) -> None:
-        self._horizon, self._options = horizon, options
+        self.horizon, self._options = horizon, options
         steps = np.arange(horizon.interval_count, dtype=np.float64)
         walls = wall_times(first_instant(horizon) + horizon.interval_minutes * steps, horizon.zone)
         self._days = (walls // DAY - walls.min() // DAY).astype(np.int64)
@@ -130,7 +130,7 @@ class Balance:
         channel = series.channel
         if channel.label.role == "net" or channel.label.is_declared or self._options.direction:
             return
-        days = min(channel.ends[-1] - channel.begins[0], self._horizon.minutes) / DAY
+        days = min(channel.ends[-1] - channel.begins[0], self.horizon.minutes) / DAY
         measured = np.where(series.quality == Quality.MEASURED, series.kwh, np.nan)
         is_solar = any(faults.looks_solar(kwh, self._hours) for kwh in (series.kwh, measured))
         if days >= (3 if channel.is_table else 1) and is_solar:
@@ -138,7 +138,7 @@ class Balance:
             series.ask(problem, "export", _OTHER_DIRECTIONS)
         if channel.label.role or channel.is_table or channel.is_named or not np.nansum(series.kwh):
             return
-        if faults.lacks_daily_rhythm(measured, self._hours, self._horizon.hours):
+        if faults.lacks_daily_rhythm(measured, self._hours, self.horizon.hours):
             problem = "states no direction, and has no daily rhythm, like wind or water power"
             series.ask(problem, "export", _OTHER_DIRECTIONS)
         setting = series.advise(f'columns = {{ "{channel.key}" = "export" }}')
@@ -213,7 +213,7 @@ class Balance:
         is_beyond = np.bincount(self._days, kwh) > max(_STANDBY_KWH, _STANDBY_SHARE * best_kwh)
         if is_beyond.any() and generated.channel.settings.outliers != "keep":
             worst = int(np.argmax(kwh * (self._days == is_beyond.argmax())))
-            problem = problem.format(self._horizon.local_time(worst))
+            problem = problem.format(self.horizon.local_time(worst))
             advice = f"{remedy}; if it is true, " + generated.advise('outliers = "keep"')
             raise InputError([UnclearFlow(generated.location(worst), problem, advice)])
 

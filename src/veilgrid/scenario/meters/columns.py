@@ -292,13 +292,8 @@ class Table:
         directed = {c.label.name for c in self.columns if c.label.role not in ("", "ignore")}
         for column in self.columns:
             label = column.label
-            if not directed or label.role or self.context.listed(label.name):
-                continue
-            owner, role = labels.split_battery(label.name)
-            if not (role and owner):
-                owner = re.sub(r"[\W_]*(pv|solar)$", "", label.name, flags=re.IGNORECASE)
-                owner, role = "" if labels.is_plant(label.text) else owner, "generation"
-            if owner != label.name and owner in directed:
+            owner, role = labels.split_device(label.name)
+            if role and owner in directed and not (label.role or self.context.listed(label.name)):
                 column.label = replace(label, name=owner, role=role)
 
 

@@ -11,7 +11,8 @@ from veilgrid.errors import InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.meters import doubts, period
-from veilgrid.scenario.meters.assembly import Assembler, warn_of_unusual_size
+from veilgrid.scenario.meters.assembly import build_meter, warn_of_unusual_size
+from veilgrid.scenario.meters.balance import Balance
 from veilgrid.scenario.meters.channels import Channel, TableReader
 from veilgrid.scenario.meters.columns import Table
 from veilgrid.scenario.meters.context import Context, Survey
@@ -187,10 +188,10 @@ def _assemble(
     stated = {name for name, group in by_meter.items() if group[0].label.is_declared}
     stated |= set(filter(context.listed, by_meter))
     channels.clear()  # Each is freed as soon as its meter is built.
-    assembler, meters = Assembler(horizon, options, own), {}
+    balance, meters = Balance(horizon, options), {}
     for name in list(by_meter):
         try:
-            meters[name] = assembler.build(name, by_meter.pop(name))
+            meters[name] = build_meter(name, by_meter.pop(name), balance, context)
         except InputError as error:
             own.errors += error.findings
     _raise_errors(own)

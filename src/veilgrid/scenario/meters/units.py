@@ -12,7 +12,7 @@ from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.meters.columns import Table
 from veilgrid.scenario.meters.settings import advise
 from veilgrid.scenario.meters.values import Column, never_falls
-from veilgrid.scenario.series.labels import is_certain_unit, meter_unit, unit_of_cell, unit_within
+from veilgrid.scenario.series.labels import CERTAIN_UNIT, meter_unit, unit_of_cell, unit_within
 from veilgrid.scenario.series.times import DAY, usual_step
 from veilgrid.tables.diagnostics import format_names, quote_text
 from veilgrid.tables.numbers import NO_READING, Numbers
@@ -101,7 +101,7 @@ def _possible_unit(table: Table) -> tuple[str, str]:
             return symbol, f"{symbol} in the column {table.grid.header[position]} may be a code"
     for line, cells in table.grid.titles:
         symbol = unit_within(text := " ".join(cells))
-        if symbol and not is_certain_unit(text):
+        if symbol and not CERTAIN_UNIT.search(text):
             return symbol, f"{symbol} in row {line} may be a code"
     return "", ""
 

@@ -5,7 +5,7 @@ may have been measured behind the meter; ``charge`` or ``discharge`` of a batter
 empty if the header does not say. A *part* is a tariff register or a phase, which is added to the
 other parts.
 
-This module is the table of words. A word only proposes a role, and :mod:`meaning` decides.
+This module is the table of words. A word only proposes a role, and the meter reader decides.
 """
 
 import re
@@ -98,7 +98,8 @@ IDENTIFIER: Final = re.compile(
 UNIT_COLUMN: Final = re.compile(
     r"units?|eenheid|(mess|maß|mass)?einheit|unit[eéaà]|unidade?|enhe[dt]|uom|unit of measure\w*"
 )
-_CERTAIN_UNIT: Final = re.compile(r"(?<![^\W_])(kW|[Ww]h)(?![^\W_])|(?i:[kmg][ _]?wh|kilowatt)")
+CERTAIN_UNIT: Final = re.compile(r"(?<![^\W_])(kW|[Ww]h)(?![^\W_])|(?i:[kmg][ _]?wh|kilowatt)")
+"""The spellings that are nothing but a unit, such as ``kWh``."""
 NO_CONSUMPTION: Final = re.compile(
     r"geen verbruik|no consumption|pas de consommation|kein verbrauch", re.IGNORECASE
 )
@@ -117,7 +118,14 @@ _DATE: Final = re.compile(
     r"|( ?-? (kopie|copy|copie|kopia|copia))?( ?\(\d\))?$",
     re.IGNORECASE,
 )
-_DOWNLOAD: Final = re.compile(r"download|data|daten|csv")
+_NAMELESS: Final = re.compile("|".join(f.pattern for f in (_GENERAL, _REGISTER, *_ROLE.values())))
+"""The words that describe a quantity rather than a meter."""
+_DEVICES: Final = (_PLANT, _BATTERY, *_BATTERY_SIDES.values())
+_KNOWN: Final = re.compile(
+    "|".join(f.pattern for f in (_NAMELESS, _PART, _OTHER_COMMODITY, *_DEVICES))
+)
+_MEASURED: Final = re.compile(f"{_QUANTITY.pattern}|{_BATTERY.pattern}")
+_FILLER: Final = re.compile(f"{_NAMELESS.pattern}|download|data|daten|csv")
 _TOKEN: Final = re.compile(r"[^\W_]+")
 
 
@@ -170,7 +178,7 @@ class Label:
     def is_pure(self) -> bool:
         """Whether the table of words has every word of the header, so that it is nobody's name."""
         words = _OTHER_QUANTITY.sub(" ", split_words(self.text.replace("kW", "kw"))).split()
-        is_known = (_is_known(word) or _QUALIFIER.fullmatch(word) for word in words)
+        is_known = (_KNOWN.fullmatch(word) or _QUALIFIER.fullmatch(word) for word in words)
         return all(is_known) or bool(_DESCRIPTIVE.fullmatch(split_words(self.text)))
 
     @property
@@ -220,12 +228,6 @@ def role_of(text: str) -> str:
     return next((role for role, form in _ROLE.items() if any(map(form.fullmatch, words))), "")
 
 
-def is_general(word: str) -> bool:
-    """Return whether a word describes a quantity rather than a meter."""
-    forms = (_GENERAL, _REGISTER, *_ROLE.values())
-    return any(form.fullmatch(word) for form in forms)
-
-
 def is_plant(text: str) -> bool:
     """Return whether a header names just photovoltaics, as ``PV power`` does."""
     words = [word for word in split_words(text).split() if not _GENERAL.fullmatch(word)]
@@ -240,7 +242,7 @@ def names_plant(text: str) -> bool:
 def names_quantity(text: str) -> bool:
     """Return whether a header has a word such as ``energy``, and no number as a meter may have."""
     words = split_words(text).split()
-    return _has_quantity(words) and not any(map(str.isdigit, words))
+    return any(map(_MEASURED.fullmatch, words)) and not any(map(str.isdigit, words))
 
 
 def is_nameless(label: Label) -> bool:
@@ -250,12 +252,7 @@ def is_nameless(label: Label) -> bool:
 
 def has_known_word(text: str) -> bool:
     """Return whether any word of a header is in the table."""
-    return any(map(_is_known, split_words(text).split()))
-
-
-def _is_known(word: str) -> bool:
-    forms = (_PLANT, _BATTERY, _PART, _OTHER_COMMODITY, *_BATTERY_SIDES.values())
-    return is_general(word) or any(form.fullmatch(word) for form in forms)
+    return any(map(_KNOWN.fullmatch, split_words(text).split()))
 
 
 def battery_role(text: str) -> str:
@@ -266,16 +263,17 @@ def battery_role(text: str) -> str:
     sides = [side for side, form in _BATTERY_SIDES.items() if any(map(form.fullmatch, words))]
     if any(map(_BATTERY.fullmatch, words)):
         return sides[0] if len(sides) == 1 else "battery"
-    return sides[0] if len(sides) == 1 and all(map(_is_known, words)) else ""
+    return sides[0] if len(sides) == 1 and all(map(_KNOWN.fullmatch, words)) else ""
 
 
-def split_battery(name: str) -> tuple[str, str]:
-    """Split ``anna battery charge`` into the meter and the role, which may be empty."""
-    for word in _TOKEN.finditer(name):
-        if _BATTERY.fullmatch(word[0].casefold()):
-            role = battery_role(name[word.start() :])
-            return name[: word.start()].strip(" _-"), "" if role == "battery" else role
-    return name, ""
+def split_device(name: str) -> tuple[str, str]:
+    """Split ``anna battery charge`` or ``anna pv`` into the meter and the role, if it has one."""
+    for word in list(_TOKEN.finditer(name))[1:]:
+        role = battery_role(name[word.start() :]) if _BATTERY.fullmatch(word[0].casefold()) else ""
+        if role in _BATTERY_SIDES:
+            return name[: word.start()].strip(" _-"), role
+    owner = "" if is_plant(name) else re.sub(r"(?i)[\W_]*(pv|solar)$", "", name)
+    return owner, "generation" if owner != name else ""
 
 
 def is_marked(text: str) -> bool:
@@ -292,7 +290,9 @@ def is_marked(text: str) -> bool:
 def has_role_inside(text: str) -> bool:
     """Return whether unknown words stand on both sides of a direction: ``Huber Export GmbH``."""
     words = split_words(_replace_phrases(text)).split()
-    unknown = [index for index, word in enumerate(words) if not (_is_known(word) or word.isdigit())]
+    unknown = [
+        index for index, word in enumerate(words) if not (_KNOWN.fullmatch(word) or word.isdigit())
+    ]
     return any(map(role_of, words[unknown[0] : unknown[-1]])) if unknown else False
 
 
@@ -302,18 +302,13 @@ def unit_of_cell(cell: str) -> str:
     return meter_unit(cell) or (split_unit(cell).unit if is_marked else "")
 
 
-def is_certain_unit(text: str) -> bool:
-    """Return whether a text has a spelling that is nothing but a unit, such as ``kWh``."""
-    return bool(_CERTAIN_UNIT.search(text))
-
-
 def states_unit(text: str) -> bool:
     """Return whether the unit in a cell or a title can be nothing else.
 
     ``W`` is also the status of a true value, and ``KW`` a calendar week. Such a symbol needs a word
     for a unit or a quantity before it, as in ``Unit: W``, ``values in W`` or ``Import (W)``.
     """
-    if is_certain_unit(text):
+    if CERTAIN_UNIT.search(text):
         return True
     symbol = re.search(r"(?i)(?<![^\W_])[kmg]?wh?(?![^\W_]|\.| ?=| \d\d?\b)", text)
     before = text[: symbol.start()] if symbol else ""
@@ -321,11 +316,8 @@ def states_unit(text: str) -> bool:
     if QUALITY.search(" ".join(words)):
         return False
     is_announced = words[-1:] == ["in"] or any(map(UNIT_COLUMN.fullmatch, words))
-    return is_announced or bool(role_of(before)) or names_plant(before) or _has_quantity(words)
-
-
-def _has_quantity(words: Collection[str]) -> bool:
-    return any(_QUANTITY.fullmatch(word) or _BATTERY.fullmatch(word) for word in words)
+    is_measured = names_plant(before) or any(map(_MEASURED.fullmatch, words))
+    return is_announced or is_measured or bool(role_of(before))
 
 
 def split_unit(header: str) -> Label:
@@ -375,7 +367,7 @@ def parse_label(header: str, layout: Layout) -> Label:
     if point:
         return replace(label, name=point[0], identifier=point[0])
     if any(map(_OTHER_COMMODITY.fullmatch, words)) and all(
-        _OTHER_COMMODITY.fullmatch(word) or is_general(word) for word in words
+        _OTHER_COMMODITY.fullmatch(word) or _NAMELESS.fullmatch(word) for word in words
     ):
         return replace(label, role="ignore")
     if _is_quantity(text, has_role=bool(role)) or (code and label.is_residual):
@@ -394,7 +386,7 @@ def _is_quantity(text: str, *, has_role: bool = False) -> bool:
     """Return whether a header consists of general words only."""
     text = re.sub(r"\([ABC]\)|(?<=phase)[ _]?[abc]\b", "", text, flags=re.I)
     words = split_words(re.sub(r"(?i)kwh", "kwh", text).replace("kwh", " kwh")).split()
-    specific = [word for word in words if not is_general(word)]
+    specific = [word for word in words if not _NAMELESS.fullmatch(word)]
     if has_role:
         return all(_PART.fullmatch(word) or _PLANT.fullmatch(word) for word in specific)
     return not specific or (len(specific) < len(words) and all(map(_PART.fullmatch, specific)))
@@ -460,10 +452,8 @@ def without_dates(text: str) -> str:
 
 
 def _is_filler(word: str) -> bool:
-    lower = word.casefold()
     return word in ("", "w") or (
-        len(word) > 1
-        and (is_general(lower) or bool(_DOWNLOAD.fullmatch(lower)) or bool(meter_unit(word)))
+        len(word) > 1 and bool(_FILLER.fullmatch(word.casefold()) or meter_unit(word))
     )
 
 
