@@ -177,6 +177,8 @@ def _assemble(
         by_role = group_by(group, lambda channel: channel.label.role)
         by_meter[name] = by_role.get("consumption") or by_role.get("import") or group
     horizon = horizon or period.infer_horizon(by_meter, days, source, context)
+    for name in [name for name in options.required if name not in by_meter]:
+        own.add_error(source, f"has no column {name}", "add its net demand")
     needed = horizon if context.is_period_open else context.horizon or horizon
     own.errors += errors_within(context.faults, needed)
     _raise_errors(own)
