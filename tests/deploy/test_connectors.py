@@ -17,6 +17,7 @@ from tests.support.connected_home import (
     SCARCITY,
     ZONE,
     ConnectedHome,
+    bid,
     create_member,
     pass_test,
     plan,
@@ -41,6 +42,7 @@ from veilgrid.home.connectors.setup import connect_evcc
 from veilgrid.home.connectors.upkeep import Upkeep
 from veilgrid.home.devices.wishes import Departure, Wishes, save_wishes
 from veilgrid.home.member_data import open_member_data
+from veilgrid.scenario.folders import open_scenario
 
 DAY = date(2026, 6, 2)
 EVENING_S = datetime(2026, 6, 2, 19, tzinfo=ZoneInfo(ZONE)).timestamp()
@@ -144,6 +146,16 @@ def test_evcc_is_observed_first_and_its_battery_mode_is_renewed(member, evcc, is
         assert live(home, evcc, 60, SURPLUS) == 0.0
         assert "does not accept a mode" in home.status.warnings["connector"]
     assert (evcc.mode, evcc.changes[-1]) == ("unknown", "DELETE /api/batterymode")
+
+
+def test_a_battery_is_planned_with_losses_and_without_supplying_neighbours(member, evcc) -> None:
+    """Without losses, a plan would charge it from the grid to no purpose at a flat price."""
+    output = veilgrid("evcc", member, evcc.url, "--battery-kw", 5, group=connect)
+    assert "efficiency is assumed to be 0.95" in output
+    devices = open_scenario(bid(settings_of(member), DAY).data_folder).devices
+    (battery,) = (device for device in devices if device.name == "battery")
+    assert (battery.charge_efficiency, battery.discharge_efficiency) == (0.95, 0.95)
+    assert not battery.can_export
 
 
 @pytest.mark.parametrize("case", ["plain", "observing", "own plan"])

@@ -227,6 +227,7 @@ def test_control_survives_a_restart_and_ends_with_the_process(member, ha) -> Non
         ha.stop()
         assert live(home, ha, 90) == 0.0
         assert "Check that Home Assistant runs" in home.status.warnings["connector"]
+        assert "use http://homeassistant.local, and older" in home.status.warnings["connector"]
         assert ha.state("select.mode") == "Manual"
         ha.set(LEASE, 0.0)  # After a crash, Home Assistant restores an earlier state.
         ha.start()

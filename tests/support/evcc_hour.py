@@ -42,7 +42,7 @@ CAR = {"device": "car", "bus": "home-2", "kind": "ev_charger", "charge_max_kw": 
 CAR |= {"energy_required_kwh": "1", "window_start": "02:00", "window_end": "03:00"}
 CAR_KW, NEED_KWH = 11.0, 8.5
 QUARTER_S, HOUR_S, SAMPLE_S = 900, 3600, 10
-SETUP_S = 1020
+SETUP_S = 660
 """The most time that founding, planning and the battery's test may take."""
 CHARGER_SETTINGS = (
     *("mode", "minCurrent", "maxCurrent", "phasesConfigured", "limitSoc", "limitEnergy"),

@@ -24,14 +24,16 @@ from veilgrid.community.daily.stored_plan import StoredSite, load_plan
 from veilgrid.community.gate_closure import PlanningRun, day_before
 from veilgrid.community.log.records import is_run_by_operator
 from veilgrid.community.settings import Settings
-from veilgrid.community.state import DATA_SNAPSHOTS, PLANS
+from veilgrid.community.state import DATA_SNAPSHOTS, PLANS, StateError
 from veilgrid.control.bid import with_sharing_rules
 from veilgrid.errors import CarriedEnergy, Finding, InputError
 from veilgrid.feeds.amounts import announced_rules
 from veilgrid.feeds.day_tables import scenario_on, states_price_unit
+from veilgrid.grid.devices import Battery
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats, Network
 from veilgrid.grid.scenario_data import ScenarioData
+from veilgrid.home.connectors.connection import load_connection
 from veilgrid.home.member_data import (
     HISTORY_FOLDER,
     foreign_data_warnings,
@@ -126,6 +128,7 @@ def _take_snapshot(
     has_private_data = bool(settings.deployment.public_parameters_file)
     data_folder = settings.data_folder if has_private_data else Path(settings.scenario)
     day = read_day(settings, data_folder, planning_run, inputs, open_folder)
+    day = _with_connected_modes(settings, day)
     snapshot = _prepare_site_data(settings, day, data_folder, planning_run, inputs)
     bid = snapshot.bid
     if public is not None:
@@ -135,6 +138,24 @@ def _take_snapshot(
         _log.info("%s: %s", planning_run.name, warning)
     warnings = needing_attention(day.remarks) if has_private_data else []
     return replace(snapshot, bid=bid, warnings=tuple(map(str, warnings)))
+
+
+def _with_connected_modes(settings: Settings, day: Scenario) -> Scenario:
+    """Plan a battery that its connector commands only by modes as such: it supplies nobody else."""
+    try:
+        connection = load_connection(settings)
+    except StateError:  # The connector reports it.
+        return day
+    if connection is None:
+        return day
+    names = {name for name, linked in connection.devices.items() if linked.interface == "modes"}
+    devices = tuple(
+        replace(device, live_control="modes")
+        if isinstance(device, Battery) and device.name in names and device.live_control != "none"
+        else device
+        for device in day.devices
+    )
+    return replace(day, devices=devices)
 
 
 def _on_network(scenario: Scenario, network: Network, own_buses: Collection[str]) -> Scenario:

@@ -26,7 +26,12 @@ from veilgrid.home.connectors.connection import (
     load_report,
 )
 from veilgrid.home.connectors.home_assistant.picks import sensor_roles
-from veilgrid.home.connectors.member_devices import GRID_NAME, SetupRequest
+from veilgrid.home.connectors.member_devices import (
+    BATTERY_EFFICIENCY,
+    GRID_NAME,
+    NEW_NAMES,
+    SetupRequest,
+)
 
 _Decorator = Callable[[Callable[..., int]], Callable[..., int]]
 _RATING = click.FloatRange(0, 1e6, min_open=True)
@@ -294,6 +299,11 @@ def _print_setup(result: SetupResult, folder: Path, *, as_json: bool) -> int:
     _print_connection(connection)
     if result.added:
         click.echo(f"Added to your devices from the next plan on: {', '.join(result.added)}.")
+    if NEW_NAMES["battery"] in result.added:
+        click.echo(
+            f"The battery's efficiency is assumed to be {BATTERY_EFFICIENCY:g} in each direction; "
+            "you can change that in devices.csv."
+        )
     if result.history_hours:
         click.echo(f"Loaded {result.history_hours} hours of history for the forecast.")
     if connection.is_controlling:

@@ -21,6 +21,8 @@ GRID_NAME: Final = "grid"
 """The name of the grid meter in picks and reports."""
 NEW_NAMES: Final = {"pv": "solar", "battery": "battery"}
 """The name under which a device of a kind is added."""
+BATTERY_EFFICIENCY: Final = 0.95
+"""Assumed for each direction. A battery without losses would be cycled at any price."""
 _AVAILABLE_TABLE: Final = "available_kw.csv"
 
 
@@ -164,6 +166,7 @@ def add_devices(
         if device.kind == "battery":
             cells["charge_max_kw"] = cells["discharge_max_kw"] = f"{device.draw_kw:g}"
             cells["energy_max_kwh"] = f"{device.capacity_kwh:g}"
+            cells["charge_efficiency"] = cells["discharge_efficiency"] = f"{BATTERY_EFFICIENCY:g}"
             if wear:
                 cells["cost_linear"] = f"{wear:g} {settings.deployment.currency}/kWh"
         else:
