@@ -469,7 +469,7 @@ def small_group_warnings(terms: BillingTerms) -> list[Finding]:
     if count > 2:
         return []
     problem = (
-        "has only one member, so no energy is shared and the community's totals are that member's"
+        "has only one member, so the community's totals are that member's"
         if count == 1
         else "has only two members, so each one's statement reveals the other's shared energy"
     )
