@@ -10,6 +10,7 @@ import urllib.request
 from collections.abc import Mapping
 from contextlib import suppress
 from email.utils import parsedate_to_datetime
+from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import parse_qsl, quote_plus, urlsplit
@@ -38,15 +39,26 @@ class ErrorResponse(TransportError):
 def tls_context(ca_file: Path | None) -> ssl.SSLContext:
     """Return TLS settings that trust a CA certificate, or the system's if there is none.
 
+    The system's settings are shared, so callers must not change them.
+
     Raises
     ------
     SetupError
         The certificate cannot be read.
     """
     try:
+        system = ssl.get_default_verify_paths()
+        if ca_file is None and system.cafile is not None:
+            return _system_context(system, Path(system.cafile).stat().st_mtime_ns)
         return ssl.create_default_context(cafile=ca_file)
     except OSError as error:
         raise SetupError(f"{ca_file} is not a valid CA certificate ({error})") from None
+
+
+@lru_cache(maxsize=1)
+def _system_context(_paths: ssl.DefaultVerifyPaths, _modified_ns: int) -> ssl.SSLContext:
+    """Load the system's certificates, which takes 40 ms, again only when they have changed."""
+    return ssl.create_default_context()
 
 
 def fetch(
