@@ -1,0 +1,27 @@
+"""The clock of the other tests' timeouts stops for a busy process, and runs for an idle one."""
+
+import subprocess
+import sys
+import time
+
+import pytest
+
+from tests.support import idle_clock
+from tests.support.waiting import pause
+
+pytestmark = pytest.mark.usefixtures("idle_clock")
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux shows which threads are runnable")
+def test_the_clock_stops_while_a_child_computes_and_runs_again_afterwards() -> None:
+    with subprocess.Popen([sys.executable, "-S", "-c", "while True: pass"]) as child:
+        try:
+            pause(0.3)
+            began_s, real_began_s = idle_clock.now(), time.monotonic()
+            pause(1.0)
+            passed_s, real_s = idle_clock.now() - began_s, time.monotonic() - real_began_s
+        finally:
+            child.kill()
+    assert 0 <= passed_s < 0.6 * real_s
+    idle_clock.let_settle()
+    assert idle_clock.now() > began_s + passed_s
