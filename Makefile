@@ -42,8 +42,7 @@ test: $(READY)  ## install, run the checks, and run all tests, JOBS=3 files at a
 # Compile the kernels once, so that parallel test processes do not each compile them.
 kernels: $(READY)
 	@$(BIN)/python -m compileall -q src tests
-	@$(BIN)/python -c 'from veilgrid.analytics.market.warm_up import warm_up_rounds as warm; warm()'
-	@$(BIN)/veilgrid run --json > /dev/null 2>&1
+	@$(BIN)/python -m tests.support.warm_kernels
 
 check: $(READY)  ## check formatting, lint, types and import rules
 	$(BIN)/ruff format --check --quiet .
