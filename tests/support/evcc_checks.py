@@ -2,13 +2,14 @@
 
 import contextlib
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 
 from tests.support.connected_home import create_member, settings_of
+from tests.support.connector_mocks import EvccMock
 from tests.support.evcc_hour import CAR
 from tests.support.evcc_site import (
     BATTERY_KW,
@@ -19,6 +20,8 @@ from tests.support.evcc_site import (
     running_evcc,
     wait_for,
 )
+from tests.support.mock_server import Clock
+from veilgrid.feeds.http_client import ErrorResponse
 from veilgrid.home.add_device import add_device
 from veilgrid.home.connectors.evcc import EvccClient, EvccSession
 from veilgrid.home.connectors.member_devices import SetupRequest
@@ -52,8 +55,6 @@ class Trial:
 
     def check_modes(self) -> None:
         home = self.home
-        answers = [ask(self.url, f"batterymode/{mode}", "POST") for mode in MODES.values()]
-        assert [*answers, ask(self.url, "batterymode", "DELETE")] == [*MODES, 0]
         self.until("the capacity is read", lambda: self.values)
         assert EvccClient(self.connection).state().capacity_kwh == BATTERY_KWH
         self.orders = {"battery": Order("charge", -BATTERY_KW)}
@@ -128,6 +129,53 @@ class Trial:
         print("the forecasts are read:", weather.solar_kw[:5], len(weather.solar_kw))
 
 
+def reply(url: str, method: str, path: str) -> object:
+    try:
+        return ask(url, path, method)
+    except ErrorResponse as error:
+        return str(error)
+
+
+def missing_parts(mocked: object, real: object, path: str = "state") -> Iterator[str]:
+    """Yield each part of a mock's JSON that the real one lacks, or has with another type."""
+    if isinstance(mocked, dict) and isinstance(real, dict):
+        for key, value in mocked.items():
+            if key in real:
+                yield from missing_parts(value, real[key], f"{path}.{key}")
+            else:
+                yield f"{path}.{key}"
+    elif isinstance(mocked, list) and isinstance(real, list):
+        yield from missing_parts(mocked[0], real[0], f"{path}[0]")
+    elif type(mocked) is not type(real) and {type(mocked), type(real)} != {int, float}:
+        yield f"{path}: {mocked!r} instead of {real!r}"
+
+
+def check_mock(url: str) -> None:
+    """Send the connector's requests to evcc and to its mock, and compare the replies."""
+    end = f"{datetime.fromtimestamp(time.time() + 36_000, UTC):%Y-%m-%dT%H:%M:%SZ}"
+    requests = [("POST", f"batterymode/{mode}") for mode in MODES.values()]
+    requests += [
+        ("DELETE", "batterymode"),
+        ("POST", "loadpoints/1/plan/energy/5.0/2020-01-01T00:00:00Z"),
+        ("POST", f"loadpoints/1/plan/energy/5.0/{end}"),
+        ("DELETE", "loadpoints/1/plan/energy"),
+        ("GET", "tariff/feedin"),
+    ]
+    with contextlib.closing(EvccMock(Clock(time.time()))) as mock:
+        replies = {
+            request: (reply(mock.url, *request), reply(url, *request)) for request in requests
+        }
+        different = {request: pair for request, pair in replies.items() if pair[0] != pair[1]}
+        assert not different, different
+        wait_for(
+            "evcc has deleted the plan",
+            lambda: not ask(url, "state")["loadpoints"][0]["effectivePlanTime"],
+        )
+        missing = list(missing_parts(ask(mock.url, "state"), ask(url, "state")))
+        assert not missing, missing
+    print(f"the mock gives the same replies to {len(requests)} requests, and a part of the state")
+
+
 def hourly_rates(*values: float) -> list[dict]:
     def text(hour: int) -> str:
         return datetime.fromtimestamp((time.time() // 3600 + hour) * 3600, UTC).isoformat()
@@ -147,6 +195,7 @@ def check_all(program: Path, folder: Path) -> None:
         home.rates["temperature"] = hourly_rates(-3, 2)
         trial.until("a tariff that began empty is read", lambda: ask(url, "tariff/grid")["rates"])
         trial.check_modes()
+        check_mock(url)
         trial.check_weather()
         trial.check_failed_meters()
         trial.check_energy_plan()
