@@ -185,6 +185,15 @@ def test_wrong_options_write_nothing(tmp_path, options, message):
     assert not (tmp_path / "ours").exists()
 
 
+def test_a_tariff_needs_a_unit_unless_its_prices_can_only_be_per_mwh(tmp_path):
+    tariff = tmp_path / "prices.csv"
+    tariff.write_text("time,buy,sell\n00:00,30,8\n")
+    with pytest.raises(InputError, match="add --price-unit"):
+        create(tmp_path, "--tariff", tariff, "--buy", "market + 10 ct/kWh")
+    tariff.write_text("time,buy,sell\n00:00,300,80\n")
+    assert "is read in EUR/MWh" in " ".join(create(tmp_path, "--tariff", tariff)["warnings"])
+
+
 def test_a_doubt_about_directions_is_an_error_and_drops_no_member(tmp_path):
     flows = {f"school {direction}": kwh for direction, kwh in SPLIT.items()}
     text = table(**flows, school_gym=BEN - SUN, ben=BEN, cafe=CAFE)

@@ -35,6 +35,8 @@ Examples:
 """
 _COMMUNITY = "community"
 _DEFAULT_ZONE = "Europe/Berlin"
+_PER_MWH_MIN = 100.0
+"""Prices that reach this number are neither cents nor euros per kWh."""
 _DEFAULT_PRICES = {"buy": "30 ct/kWh", "sell": "8 ct/kWh"}
 
 
@@ -189,7 +191,7 @@ def _new_community(
     except InputError as error:
         raise InputError(name_options(error.findings)) from None
     for remark in scenario.remarks:
-        if isinstance(remark, AssumedPriceUnit):
+        if isinstance(remark, AssumedPriceUnit) and remark.highest < _PER_MWH_MIN:
             advice = 'add --price-unit, for example "ct/kWh" or "EUR/MWh"'
             raise InputError([Finding(remark.where, "states no unit", advice)])
     diagnostics.warnings += name_options(

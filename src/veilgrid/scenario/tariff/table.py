@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import compress
 from math import isfinite
@@ -66,8 +66,11 @@ class CalendarPrices(Interpretation):
     """A note that a scenario's prices come from a schedule, so that other days have others."""
 
 
+@dataclass(frozen=True)
 class AssumedPriceUnit(Unclear):
     """A warning that a download states no unit, and is read in that of the scenario format."""
+
+    highest: float = 0.0
 
 
 def fixed_prices(source: SourceOptions, count: int) -> tuple[Floats, Floats] | None:
@@ -156,7 +159,8 @@ class TariffFile:
         if is_download and not (buy.has_unit or self._request.default_unit):
             problem = f"states no unit and is read in {self._request.unit}"
             advice = "state the unit, for example: " + source.advise("", 'unit = "ct/kWh"')
-            table.diagnostics.warnings.append(AssumedPriceUnit(buy.location(), problem, advice))
+            assumed = AssumedPriceUnit(buy.location(), problem, advice, highest=buy.values.max())
+            table.diagnostics.warnings.append(assumed)
         if source.sell is None and sell is buy:
             _warn_of_one_price(table, buy.term.header)
         elif source.sell is None and _has_inverted_sell(buy.values, sell.values):
