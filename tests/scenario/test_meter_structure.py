@@ -544,3 +544,23 @@ def test_start_times_with_an_offset_precede_a_time_of_day_beside_them(read_folde
     table = pd.DataFrame({name: HOURS.strftime(form) for name, form in formats.items()})
     files = {"anna.csv": table.assign(usage=DRAWN).to_csv(index=False)}
     assert_energy(read_folder(files, zone=MeterOptions().zone)["anna"], DRAWN)
+
+
+def test_the_registers_in_one_members_file_do_not_become_members(read_folder):
+    rows = [
+        (time, f"Meter 7{mark} - {'On' if 15 <= time.hour < 19 else 'Off'}-Peak", kwh)
+        for mark, series in (("", DRAWN), ("g", -FED_IN))
+        for time, kwh in zip(HOURS, series, strict=True)
+    ]
+    text = pd.DataFrame(rows, columns=["Start", "Meter", "kWh"]).to_csv(index=False)
+    with pytest.raises(UnclearInput, match="one member's series") as raised:
+        read_folder({"anna.csv": text})
+    assert_energy(read_folder({"meters.toml": tried_setting(raised.value)})["anna"], DRAWN, FED_IN)
+    assert (
+        len(read_folder({"anna.csv": text.replace("Meter,", "member,"), "meters.toml": "#"})) == 4
+    )
+
+
+def test_a_series_without_a_direction_is_not_billed_if_it_follows_the_sun(read_folder):
+    with pytest.raises(UnclearInput, match="peaks at noon"):
+        read_folder({"anna.csv": frame({"Xa": SUN + 0.03})})

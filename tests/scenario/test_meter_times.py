@@ -47,7 +47,14 @@ def test_the_last_minute_of_an_hour_marks_its_end(form):
 NOTATIONS = {
     "time": [
         *("%d juin %Y %R", "%d-giu-%y %R", "Mon, Jun %dst, %Y %I %p", "%a %b %d %T %Y", "%Y%m%d%H"),
-        *("%d. %m. %Y klo %H.%M", "%Y.%m.%d. %R", "%d/%m/%Y - %R", "%R %d/%m/%Y", "%y-%m-%d %R"),
+        *(
+            "%d.%m.%Y E %R",
+            "%d. %m. %Y klo %H.%M",
+            "%Y.%m.%d. %R",
+            "%d/%m/%Y - %R",
+            "%R %d/%m/%Y",
+            "%y-%m-%d %R",
+        ),
     ],
     "date;time": ["%F;%H", "%F;1899-12-30 %T"],
     "year;month;day;time": ["%Y;%b;%d;%R"],
@@ -102,3 +109,10 @@ def test_sheets_may_differ_in_the_header_and_notation_of_their_times_but_not_in_
     for header in ("time (UTC)", "end"):
         with pytest.raises(InputError, match="different kinds of times in the sheets A, B"):
             read(sheets(header), "anna.xlsx", zone=ZONE)
+
+
+def test_the_parts_of_a_time_give_way_to_a_column_with_all_of_it():
+    times = hours("2026-06-01", 3).tz_localize(ZONE)
+    parts = {name: getattr(times, name) for name in ("year", "month", "day", "hour", "minute")}
+    frame = export([int(time.timestamp()) for time in times], **parts)
+    assert_read(frame.rename(columns={"time": "Unix_Timestamp"}), "2026-06-01T00:00:00+02:00")

@@ -133,10 +133,12 @@ class Balance:
         days = min(channel.ends[-1] - channel.begins[0], self.horizon.minutes) / DAY
         measured = np.where(series.quality == Quality.MEASURED, series.kwh, np.nan)
         is_solar = any(faults.looks_solar(kwh, self._hours) for kwh in (series.kwh, measured))
+        is_unmarked = not (channel.label.role or channel.is_table or channel.is_named)
+        is_solar |= is_unmarked and Column(series.kwh.copy, self._hours).follows_sun
         if days >= (3 if channel.is_table else 1) and is_solar:
             problem = "is zero at night and peaks at noon, like feed-in, but is not marked as such"
             series.ask(problem, "export", _OTHER_DIRECTIONS)
-        if channel.label.role or channel.is_table or channel.is_named or not np.nansum(series.kwh):
+        if not is_unmarked or not np.nansum(series.kwh):
             return
         if faults.lacks_daily_rhythm(measured, self._hours, self.horizon.hours):
             problem = "states no direction, and has no daily rhythm, like wind or water power"

@@ -85,9 +85,9 @@ def looks_solar(kwh: Floats, hour_of_day: NDArray[np.int64]) -> bool:
     counts = np.bincount(hour_of_day[~np.isnan(kwh)], minlength=24)
     profile = np.bincount(hour_of_day, np.nan_to_num(kwh), 24) / counts.clip(min=1)
     peak, lit = int(profile.argmax()), np.flatnonzero(profile > 0.005 * profile.max())
-    if not 9 <= peak <= 15 or not 5 <= len(lit) <= 18:
+    if not 9 <= peak <= 15 or len(lit) < 5:
         return False
-    is_one_arc = lit[-1] - lit[0] + 1 == len(lit) and lit[0] >= 3 and lit[-1] <= 21
+    is_one_arc = lit[-1] - lit[0] + 1 == len(lit) and lit[0] >= 3 and lit[-1] <= 22
     return bool(is_one_arc and profile[lit[[0, -1]]].max() < 0.5 * profile[peak])
 
 

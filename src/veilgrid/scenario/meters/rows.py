@@ -53,6 +53,7 @@ def split_rows(table: Table) -> list[Group]:
             where = table.grid.location(key, int(table.grid.lines[by_cell[""][0]]))
             raise InputError([Finding(where, "is empty", "name the meter of every row")])
         if register is None:
+            _ask_if_one_member(table, key, by_cell)
             return _named_groups(table, by_cell)
         groups = [(Label("", name), own) for name, own in by_cell.items()]
     else:
@@ -71,6 +72,8 @@ def _names_roles(table: Table, position: int) -> bool:
         return False
     if labels.PERSON.search(words) or any(map(table.context.listed, cells)):
         return False
+    if table.settings.table is False and any(cell in table.settings.columns for cell in cells):
+        return True
     is_key = len(cells) > 1 and (table.settings.table or labels.IDENTIFIER.search(words))
     if is_key and any(labels.parse_label(cell, table.grid.layout).name for cell in cells):
         return False
@@ -83,6 +86,36 @@ def _names_quantities(table: Table, cells: list[str]) -> bool:
         return not table.settings.table
     has_names = any(cell.isdecimal() or table.context.listed(cell) for cell in cells)
     return table.is_own_file and len(cells) <= _QUANTITIES_MAX and not has_names
+
+
+def _ask_if_one_member(table: Table, position: int, by_cell: dict[str, Integers]) -> None:
+    """Ask before one member's file becomes several members, such as its tariffs or its sensors.
+
+    Their cells all have a word such as ``meter``, or their rows follow each other.
+    """
+    grid, settings, cells = table.grid, table.settings, list(by_cell)
+    is_declared = settings.table or any(cell in settings.columns for cell in cells)
+    has_members = any(table.context.listed(cell) or METERING_POINT.search(cell) for cell in cells)
+    if is_declared or has_members or labels.PERSON.search(table.words(position)):
+        return
+    has_words = all(map(labels.has_known_word, cells)) and not all(map(labels.role_of, cells))
+    if len(cells) < 2 or not table.is_own_file or (table.is_long and not has_words):
+        return
+    roles = {}
+    for cell, rows in by_cell.items():
+        label = labels.parse_label(cell, grid.layout)
+        column = _as_column(table, cell, label, rows, np.unique(table.times.clock[rows]))
+        if label.role == "export" or column.is_negative:
+            roles[column] = "export"
+        elif label.role == "generation" or labels.names_plant(cell):
+            roles[column] = "ignore"
+        else:
+            roles[column] = "import"
+    table.survey(roles, is_table=False)
+    problem = f"has {format_names(cells)}, which may be one member's series, or several members"
+    proposal = {column.header: role for column, role in roles.items()}
+    remedy = "if they are members, call the column member"
+    table.ask(grid.location(position), problem, remedy, table=False, columns=proposal)
 
 
 def _split(table: Table, rows: Integers, position: int) -> dict[str, Integers]:

@@ -366,7 +366,9 @@ def _join_time_parts(grid: Grid) -> Grid:
     parts = [
         i for form in _DATE_PARTS for i, cell in enumerate(grid.header) if form.fullmatch(cell)
     ]
-    if len(parts) == 3 and all(is_time_of_day(cell) for cell in first if is_time(cell)):
+    if len(parts) == 3:
+        if not all(is_time_of_day(cell) for cell in first if is_time(cell)):
+            return grid  # Another column has the whole time.
         grid = join(grid, parts, "date", "{}-{}-{}")
     for index, (hour, minute) in enumerate(pairwise(map(fold_name, grid.header))):
         is_pair = hour in ("hr", *TIME_ALIASES["interval"]) and re.fullmatch(r"min(ut\w*)?", minute)
