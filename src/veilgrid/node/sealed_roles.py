@@ -26,7 +26,7 @@ from veilgrid.home.day_files import mark_incomplete_group
 from veilgrid.ledger.day.client import LedgerMembership
 from veilgrid.ledger.day.messages import ClientRecord
 from veilgrid.ledger.day.replica import DayReplica
-from veilgrid.machine import Effect, Event, Machine, NodeId
+from veilgrid.machine import Decide, Effect, Event, Machine, NodeId
 from veilgrid.node.role import (
     SEALED_ROLES,
     ProcessRole,
@@ -89,6 +89,7 @@ class RunObserver:
         self._planner = planner
         self._logged_s = time.monotonic()
         self._is_marked = False
+        self._has_ended = False
 
     def handle(self, event: Event) -> list[Effect]:
         """Advance by one event."""
@@ -97,7 +98,10 @@ class RunObserver:
         if not self._is_marked and schedule.lacks_a_bid and schedule.can_plan:
             mark_incomplete_group(self._settings)
             self._is_marked = True
-        if time.monotonic() - self._logged_s >= _PROGRESS_PERIOD_S and not schedule.status:
+        # The schedule of a party on standby never gets a status.
+        self._has_ended |= any(isinstance(effect, Decide) for effect in effects)
+        is_planning = not (self._has_ended or schedule.status)
+        if is_planning and time.monotonic() - self._logged_s >= _PROGRESS_PERIOD_S:
             self._logged_s = time.monotonic()
             count_max = schedule.settings.iteration_count_max
             _log.info("planning: iteration %d of at most %d", schedule.task.iteration, count_max)
