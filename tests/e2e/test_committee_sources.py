@@ -102,6 +102,7 @@ def broker(tmp_path: Path) -> Iterator[mqtt.Client]:
         finally:
             client.disconnect()
             client.loop_stop()
+            client._reset_sockets()  # paho leaves two to the garbage collector.
 
 
 def set_up(folder: Path, broker: mqtt.Client) -> None:

@@ -308,6 +308,7 @@ class Street:
                 self.vacated.close()
                 self.client.disconnect()
                 self.client.loop_stop()
+                self.client._reset_sockets()  # paho leaves two to the garbage collector.
                 self.price_server.shutdown()
                 self.price_server.server_close()
 
@@ -463,6 +464,9 @@ class Street:
         names = self.controlled(number)
         self.set_clock(start_s - _LEAD_S)
         self.publish_readings(names)
+        # A controller ignores readings until it has loaded its first plan.
+        publish = partial(self.publish_readings, names)
+        self.wait(lambda: all(map(self.control_mode, names)), "the start of control", publish)
         self.await_signal(names, start_s)
         devices = [device for name in names for device in self.homes[name].household.appliances]
         counts = {self.setpoints.get(device, {}).get("contributors") for device in devices}
@@ -608,8 +612,6 @@ class Street:
         """Live through all days, up to the last bill."""
         count = self.programme.count
         self.check_plans(0)
-        self.let_time_pass(60)
-        idle_clock.let_settle(1)  # The controllers load the plan, without which no reading counts.
         for number in range(count):
             began, followed = time.monotonic(), self.live_hours + self.local_hours
             self.run_day(number)
