@@ -41,6 +41,8 @@ NEIGHBOURS = ("home-1", "home-3", "home-5")
 CAR = {"device": "car", "bus": "home-2", "kind": "ev_charger", "charge_max_kw": "11"}
 CAR |= {"energy_required_kwh": "1", "window_start": "02:00", "window_end": "03:00"}
 CAR_KW, NEED_KWH = 11.0, 8.5
+SUN_KW = 20
+"""Each neighbour's PV. The dynamic price of a much smaller surplus would not cover the losses."""
 QUARTER_S, HOUR_S, SAMPLE_S = 900, 3600, 10
 SETUP_S = 660
 """The most time that founding, planning and the battery's test may take."""
@@ -79,7 +81,7 @@ def clock_text(time_s: float) -> str:
 def found(folder: Path, sunny: set[int]) -> None:
     street = folder / "street"
     veilgrid("new", "street", street, "--time-zone", ZONE)
-    rows = [f"pv-{bus},{bus},pv,15" for bus in NEIGHBOURS]
+    rows = [f"pv-{bus},{bus},pv,25" for bus in NEIGHBOURS]
     (street / "devices.csv").write_text("\n".join(["device,bus,kind,p_max_kw", *rows]))
     (street / "heat_kw.csv").unlink()
     text = (street / "scenario.toml").read_text()
@@ -90,7 +92,7 @@ def found(folder: Path, sunny: set[int]) -> None:
     rows = [",".join(["time", *(f"pv-{bus}" for bus in NEIGHBOURS)])]
     for minutes in range(0, 1440, 15):
         start = f"{minutes // 60:02}:{minutes % 60:02}"
-        rows.append(start + (",12" if start in times else ",0") * len(NEIGHBOURS))
+        rows.append(start + (f",{SUN_KW}" if start in times else ",0") * len(NEIGHBOURS))
     (street / "available_kw.csv").write_text("\n".join(rows))
     (street / "tariff.csv").write_text("time,buy [EUR/kWh],sell [EUR/kWh]\n00:00,0.30,0.08\n")
     options: list[object] = ["--closes", "23:00", "--zone", ZONE, "--community-price", "dynamic"]
@@ -133,7 +135,7 @@ def running_nodes(folder: Path, clock: ShiftedClock) -> Iterator[dict[str, subpr
 
 def follow_community(program: Path, folder: Path) -> None:
     now = datetime.now(ZoneInfo(ZONE))
-    assert 3 <= now.hour < 21, f"start between 03:00 and 21:00 in {ZONE}"
+    assert "03:00" <= f"{now:%H:%M}" < "21:15", f"start between 03:00 and 21:15 in {ZONE}"
     first = quarter_of(time.time() + SETUP_S) + 1
     sunny = {first, first + 2, first + 3}
     arrival_s, departure_s = (first - 2) * QUARTER_S, (first + 5) * QUARTER_S
