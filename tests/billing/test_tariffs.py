@@ -97,6 +97,12 @@ def test_a_formula_turns_the_market_price_into_a_retail_price(terms_of, formula,
     assert scenario_of(DOWNLOAD, buy=formula, sell="market").buy == pytest.approx(expected)
 
 
+def test_a_formula_may_hold_another_tax_but_not_the_vat_of_the_bill(terms_of):
+    with pytest.raises(InputError, match="would add that VAT again"):
+        terms_of(DOWNLOAD, buy="market + 19 %", sell="market", vat_percent=19)
+    assert terms_of(DOWNLOAD, buy="market + 5 %", sell="market", vat_percent=19).vat_percent == 19
+
+
 def test_fixed_prices_need_no_file():
     result = bill(READINGS, unit="kWh", community_price="mean", buy="30 ct/kWh", sell="0 ct/kWh")
     assert result.members["total"].tolist() == [28.8, 57.6, 14.4]
