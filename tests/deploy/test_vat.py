@@ -14,7 +14,7 @@ from tests.support.billing_service import PARTIES, SLOT_S, BillingService, buyin
 from tests.support.community import OPTIONS
 from veilgrid.admin.members.charter import checked_change, with_rules
 from veilgrid.community.billing import net_prices
-from veilgrid.community.daily.messages import Reading
+from veilgrid.community.daily.messages import Reading, ReadingVat
 from veilgrid.community.daily.prices import day_terms, inputs_topic, price_topic, prices_of
 from veilgrid.community.daily.reporter import SourceReporter
 from veilgrid.community.daily.schedule import Alarm
@@ -75,6 +75,13 @@ def close_gate(street: BillingService, day: date) -> None:
 def report_as_earlier_release(street: BillingService, prices: Iterable[float], *notes: str) -> None:
     reading = {"values": [1e3 * float(price) for price in prices], "notes": notes}
     report = Report(price_topic(str(DAY), "buy"), msgspec.msgpack.encode(reading))
+    for party in PARTIES[:2]:
+        assert street.log.execute(party, report) is None
+
+
+def report_with_vat(street: BillingService, day: date, vat: ReadingVat) -> None:
+    reading = Reading(values=tuple((1e3 * NET).tolist()), vat=vat)
+    report = Report(price_topic(str(day), "buy"), msgspec.msgpack.encode(reading))
     for party in PARTIES[:2]:
         assert street.log.execute(party, report) is None
 
@@ -215,6 +222,23 @@ def test_net_prices_of_an_earlier_release_stay_as_they_are(street, url, note):
     report_as_earlier_release(street, NET, note)
     close_gate(street, NEXT)
     assert street.job(DAY).terms.buy == pytest.approx(NET)
+
+
+def test_a_later_reading_of_the_operator_changes_no_decided_price(street):
+    found(street, EVCC)
+    report_as_earlier_release(street, NET)
+    street.set_clock(DAY, 14)
+    street.log.execute(PARTIES[0], Tick())
+    report_with_vat(street, NEXT, ReadingVat(100.0))
+    assert "may include VAT" in held_reason(street)
+
+
+@pytest.mark.parametrize("surcharge_per_kwh", [-50.0, 50.0])
+def test_a_stated_surcharge_leads_to_no_price_beyond_the_known_ones(street, surcharge_per_kwh):
+    found(street, EVCC)
+    report_with_vat(street, DAY, ReadingVat(100.0, surcharge_per_kwh))
+    typical = day_terms(street.log.state, str(DAY)).typical
+    assert np.abs(street.job(DAY).terms.buy).max() <= max(NET.max(), max(typical.buy) / 1e3) + 1e-6
 
 
 def test_a_correction_refunds_the_vat_that_an_earlier_release_has_added_again(street, monkeypatch):

@@ -58,7 +58,8 @@ class VatRemoval:
         if percent is None:
             raise InputError([self._unknown_error(day, quantity)])
         self._removed.setdefault((quantity, percent), set()).add(day)
-        surcharge, divisor = 1e3 * vat.surcharge_per_kwh, 1.0 + percent / 100.0
+        surcharge = self._bounded_surcharge(day, reading, vat)
+        divisor = 1.0 + percent / 100.0
         values = tuple(
             None if value is None else (value - surcharge) / divisor + surcharge
             for value in reading.values
@@ -87,6 +88,16 @@ class VatRemoval:
             for (quantity, percent), days in sorted(self._removed.items())
         ]
 
+    def _bounded_surcharge(self, day: str, reading: Reading, vat: ReadingVat) -> float:
+        """Return the surcharge per MWh, at most as large as the logged and the typical prices.
+
+        A net price lies between the logged one and the surcharge, which only the operator knows.
+        """
+        typical = day_terms(self._log, day).typical
+        prices = (*reading.values, *typical.buy, *typical.sell)
+        limit = max(abs(float(price)) for price in prices if price is not None)
+        return max(-limit, min(1e3 * vat.surcharge_per_kwh, limit))
+
     def _logged_vat(self, day: str, quantity: Quantity, reading: Reading) -> ReadingVat | None:
         """Return what the log knows of a reading's VAT; None until the operator has said that."""
         source = day_terms(self._log, day).source(quantity)
@@ -98,7 +109,10 @@ class VatRemoval:
         if any(note.startswith(removal_note(quantity)) for note in reading.notes):
             return ReadingVat(0.0)
         vat = next(self._later_statements(day, quantity), None)
-        return replace(vat, percent=None) if vat is not None and vat.was_removed else vat
+        if vat is None or (vat.percent == 0.0 and not vat.was_removed):
+            return vat
+        # Only a charter can name a rate afterwards, because that changes decided prices.
+        return replace(vat, percent=None)
 
     def _later_statements(self, day: str, quantity: Quantity) -> Iterator[ReadingVat]:
         last_day = self._log.next_open_day
