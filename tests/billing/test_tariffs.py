@@ -97,7 +97,10 @@ def test_a_formula_turns_the_market_price_into_a_retail_price(terms_of, formula,
     assert scenario_of(DOWNLOAD, buy=formula, sell="market").buy == pytest.approx(expected)
 
 
-def test_a_formula_may_hold_another_tax_but_not_the_vat_of_the_bill(terms_of):
+def test_a_formula_may_hold_another_tax_but_not_the_vat_of_the_bill(terms_of, tmp_path):
+    (members := tmp_path / "members.csv").write_text("member,vat\nanna,19 %\nben,\ncafe,\n")
+    with pytest.raises(InputError, match="would add that VAT again"):
+        terms_of(DOWNLOAD, buy="market + 19 %", sell="market", members=members)
     with pytest.raises(InputError, match="would add that VAT again"):
         terms_of(DOWNLOAD, buy="market + 19 %", sell="market", vat_percent=19)
     assert terms_of(DOWNLOAD, buy="market + 5 %", sell="market", vat_percent=19).vat_percent == 19

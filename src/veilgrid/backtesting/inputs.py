@@ -36,6 +36,7 @@ from veilgrid.grid.devices import Battery
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.scenario.scenario import Scenario
+from veilgrid.scenario.tariff.formula import reject_repeated_vat
 from veilgrid.tables.reader import format_names, suggest_name
 
 RISK_HISTORY_DAYS: Final = 3
@@ -114,6 +115,7 @@ def read_inputs(scenario: str | Path | Scenario, arguments: Arguments) -> Inputs
         slice_scenario(recorded, start, stop), devices=_without_windows(recorded, start, stop)
     )
     billing = open_billing(actual, period.members, rules, arguments.members)
+    reject_repeated_vat(recorded.remarks, billing.terms.charged_vat_percents())
     history, period = _with_member_tariffs(history, period, billing)
     if risk is not None and Limits.of(recorded.network).are_absent:
         warnings.append(Finding("--risk", "has no effect, because the network has no limits"))

@@ -24,6 +24,7 @@ from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.meters.model import Meter, MeterOptions
 from veilgrid.scenario.meters.reader import read_meters
+from veilgrid.scenario.tariff.formula import reject_repeated_vat, tax_remarks
 from veilgrid.scenario.tariff.options import TariffOptions
 from veilgrid.tables.reader import Diagnostics, merge_repeated_findings
 
@@ -189,7 +190,7 @@ def bill(
     )
     closed = None if folder is None or change_terms else load_closed(terms, folder)
     terms = _settle_scope(terms, closed, diagnostics)
-    diagnostics.warnings += prices.losing_price_warnings(terms)
+    diagnostics.warnings += _check_prices(terms, buy)
     substation_kwh = meters.substation_series(main_meter, terms, diagnostics)
     matched = meters.match_meters(data, terms)
     meters.check_roles(terms, matched, contracts.is_producer, diagnostics)
@@ -253,6 +254,13 @@ def _check_correction(
     """Compare the readings with those of the bill in force, even if the terms may change."""
     if folder is not None and (closed := load_closed(terms, folder)):
         meters.warn_of_lost_readings(terms, series, closed, diagnostics)
+
+
+def _check_prices(terms: BillingTerms, buy: str) -> list[Finding]:
+    """Reject a formula of ``buy`` that has the bill's VAT; return the warnings about the prices."""
+    formula = TariffOptions(buy=buy).source(terms.currency, Diagnostics()).buy
+    reject_repeated_vat(tax_remarks("--buy", formula), terms.charged_vat_percents())
+    return prices.losing_price_warnings(terms)
 
 
 def _settle_scope(

@@ -199,6 +199,11 @@ class BillingTerms(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
         fields = msgspec.to_builtins(self, builtin_types=(bytes,))
         return hashlib.sha256(msgspec.msgpack.encode(fields)).hexdigest()
 
+    def charged_vat_percents(self) -> set[float]:
+        """Return the community's VAT rates on charges, and the members' own."""
+        own = (a.vat_percent for member in self.members for a in member.assignments)
+        return {self.vat_percent, *self.vat_percents, *filter(None, own)}
+
     def connections(self) -> list[Connection]:
         """Return the meters of all members, in the order of the members."""
         connections = []

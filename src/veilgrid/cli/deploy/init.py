@@ -76,6 +76,7 @@ from veilgrid.pki import VALID_DAYS
 from veilgrid.plan.schemes import MPC_SCHEME, uses_mpc
 from veilgrid.scenario.folders import open_scenario
 from veilgrid.scenario.scenario import BUNDLED_DAY, Scenario
+from veilgrid.scenario.tariff.formula import reject_repeated_vat
 from veilgrid.scenario.tariff.table import CalendarPrices
 
 if TYPE_CHECKING:
@@ -750,11 +751,12 @@ def _largest_power_kw(scenario: Scenario, customers: Collection[str]) -> float:
 
 
 def _price_warnings(scenario: Scenario, services: dict[str, Any]) -> list[Finding]:
-    """Check the price and the fee, and compare them with the scenario's tariff."""
+    """Check the price, the fee and the VAT, and compare them with the scenario's tariff."""
     if not services:
         return []
     from veilgrid.billing.rates import price_warnings
 
+    reject_repeated_vat(scenario.remarks, [services.get("vat_percent") or 0.0])
     currency = scenario.currency
     price, rule = parse_community_price(services["community_price"], currency)
     fee = parse_amount(services.get("network_fee", ""), "--network-fee", currency, per_kwh=True)

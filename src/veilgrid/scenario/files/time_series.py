@@ -17,6 +17,7 @@ from veilgrid.scenario.partial import MEASURED_FILES, PartialScenario
 from veilgrid.scenario.sources.options import LOAD_FILE, TARIFF_FILE, SourceOptions, section_header
 from veilgrid.scenario.sources.reader import SeriesTable, is_auxiliary
 from veilgrid.scenario.sources.table import Request
+from veilgrid.scenario.tariff.formula import tax_remarks
 from veilgrid.scenario.tariff.table import CalendarPrices, TariffFile, fixed_prices, open_tariff
 from veilgrid.tables.reader import suggest_name
 from veilgrid.tables.units import format_power
@@ -119,6 +120,7 @@ def read_tariff(draft: PartialScenario) -> tuple[Floats, Floats] | None:
     if draft.horizon is None:
         return None
     diagnostics, currency = draft.diagnostics, draft.settings.get("currency", "")
+    diagnostics.warnings += tax_remarks("scenario.toml, tariff.buy", tariff_source(draft).buy)
     if fixed := fixed_prices(tariff_source(draft), draft.horizon.interval_count):
         if TARIFF_FILE in draft.files:
             problem = "is not read: the buying and selling prices are fixed"

@@ -2,10 +2,11 @@
 
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from veilgrid.errors import Finding, InputError, Interpretation
 from veilgrid.grid.network import Floats
 from veilgrid.tables.diagnostics import Diagnostics, suggest_name
 from veilgrid.tables.reader import parse_quantity
@@ -25,6 +26,13 @@ UNUSUAL_PRICE_PER_KWH: Final = {
 
 
 @dataclass(frozen=True, slots=True)
+class TaxedPrices(Interpretation):
+    """A note that a formula has added a tax of ``percent`` to the buying prices."""
+
+    percent: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
 class PriceFormula:
     """An affine function of the market price.
 
@@ -39,6 +47,26 @@ class PriceFormula:
     def apply(self, market: Floats) -> Floats:
         """Return the retail price for each market price, both in currency/MWh."""
         return (self.factor * market + self.markup + self.fees) * (1.0 + self.vat)
+
+
+def tax_remarks(where: str, formula: PriceFormula | None) -> list[Finding]:
+    """Return the note on the tax in a formula for the buying prices, if it has one."""
+    if formula is None or not formula.vat:
+        return []
+    percent = 100.0 * formula.vat
+    return [TaxedPrices(where, f"includes a tax of {percent:g} %", percent=percent)]
+
+
+def reject_repeated_vat(remarks: Iterable[Finding], vat_percents: Iterable[float]) -> None:
+    """Raise an `InputError` if a formula has added one of the VAT rates that bills add.
+
+    Another rate is taken for another tax, on which VAT is due too.
+    """
+    rates = set(vat_percents)
+    for remark in remarks:
+        if isinstance(remark, TaxedPrices) and any(math.isclose(remark.percent, r) for r in rates):
+            problem = f"{remark.problem}, and bills would add that VAT again"
+            raise InputError([Finding(remark.where, problem, "leave it out of the formula")])
 
 
 def read_formula(
