@@ -25,8 +25,8 @@ from veilgrid.admin.members.values import read_tables
 from veilgrid.admin.operator.bill_tables import SubstationMeter
 from veilgrid.community.billing.contracts import member_shares
 from veilgrid.community.log.records import ChangeCharter, Join, Leave, digest
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import InputError
-from veilgrid.tables.reader import Diagnostics
 from veilgrid.web.processes import ProcessMonitor
 
 DAYS = [date(2026, 10, 22) + timedelta(number) for number in range(4)]

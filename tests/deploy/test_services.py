@@ -29,6 +29,7 @@ from veilgrid.community.settings import HttpFile, Settings, read_settings
 from veilgrid.community.state import STORED_ENERGY, WRITE_BUDGETS, MemoryDisk
 from veilgrid.community.status import ServiceStatus
 from veilgrid.control.clearing import OFFER_LENGTH
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import InputError
 from veilgrid.forecast.export import forecast_day
 from veilgrid.forecast.rolling import extend_scenario
@@ -45,7 +46,6 @@ from veilgrid.node.intraday_replan import fix_elapsed_intervals
 from veilgrid.node.role import stored_site
 from veilgrid.node.runner import _device_tasks
 from veilgrid.scenario.folders import open_scenario, save_scenario
-from veilgrid.tables.reader import Diagnostics
 
 DAY = date(2026, 10, 25)
 """It has 25 hours in Berlin."""

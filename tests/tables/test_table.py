@@ -15,14 +15,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.sweep_size import sweep_size
-from veilgrid.tables.reader import (
-    Diagnostics,
-    TableSchema,
-    check_unknown_columns,
-    merge_repeated_findings,
-    parse_number,
-    read_table,
-)
+from veilgrid.diagnostics import Diagnostics
+from veilgrid.tables.columns import TableSchema
+from veilgrid.tables.diagnostics import merge_repeated_findings
+from veilgrid.tables.numbers import parse_number
+from veilgrid.tables.reader import check_unknown_columns, read_table
 from veilgrid.tables.units import unit_of
 
 FLEET = ("device", "capacity_kw", "failure_probability")

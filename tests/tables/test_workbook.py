@@ -6,8 +6,10 @@ import zipfile
 
 import pytest
 
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.tables import cells, workbook
-from veilgrid.tables.reader import Diagnostics, csv_text, parse_number, read_table
+from veilgrid.tables.numbers import parse_number
+from veilgrid.tables.reader import csv_text, read_table
 
 STYLES = {"plain": 0, "percent": 9, "duration": 46, "time": 20, "date": 22}
 """Built-in number formats by name."""

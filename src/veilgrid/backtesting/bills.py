@@ -22,12 +22,12 @@ from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, Member
 from veilgrid.billing.totals import Flows, MeterSeries
 from veilgrid.control.flexibility.terms import Request, request_price
 from veilgrid.control.terms import SharingRules
+from veilgrid.diagnostics import Diagnostics, format_names, suggest_name
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.contract import charges_of
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import Diagnostics, format_names, suggest_name
 
 
 class Costs(NamedTuple):

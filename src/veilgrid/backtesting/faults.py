@@ -19,13 +19,13 @@ from veilgrid.control.reliability import (
 )
 from veilgrid.control.signal import SIGNAL_RESOLUTION
 from veilgrid.control.site.messages import GRID, Reading
+from veilgrid.diagnostics import format_names, suggest_name
 from veilgrid.errors import Finding, InputError
 from veilgrid.forecast.profiles import HISTORY_DAYS
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.mpc import Shares
 from veilgrid.mpc.cleartext import CleartextEngine
-from veilgrid.tables.reader import format_names, suggest_name
 
 FAULTS: Final = ("watts", "sign", "frozen", "lie")
 

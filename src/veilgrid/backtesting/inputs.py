@@ -24,6 +24,7 @@ from veilgrid.billing.terms_input import parse_amount, parse_community_price
 from veilgrid.control.member_tariffs import with_member_tariffs
 from veilgrid.control.sums import MIN_GROUP_SIZE
 from veilgrid.control.terms import SharingRules
+from veilgrid.diagnostics import format_names, suggest_name
 from veilgrid.errors import Finding, InputError
 from veilgrid.forecast.history import History, describe_gaps, open_history, parse_date
 from veilgrid.forecast.profiles import HISTORY_DAYS
@@ -37,7 +38,6 @@ from veilgrid.grid.lindistflow import Limits
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.scenario.tariff.formula import reject_repeated_vat
-from veilgrid.tables.reader import format_names, suggest_name
 
 RISK_HISTORY_DAYS: Final = 3
 """Margins need the forecast errors of at least this many days."""

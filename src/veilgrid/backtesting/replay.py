@@ -28,6 +28,7 @@ from veilgrid.backtesting.planning import DEFAULT_SCHEME
 from veilgrid.backtesting.result import Backtest, BatteryResult, ForecastQuality, SiteResult
 from veilgrid.billing.sharing import SharingKey
 from veilgrid.control.sums import MIN_GROUP_SIZE
+from veilgrid.diagnostics import format_names
 from veilgrid.errors import Finding
 from veilgrid.forecast.history import History
 from veilgrid.forecast.rolling import (
@@ -40,7 +41,6 @@ from veilgrid.grid.devices import Battery
 from veilgrid.grid.network import Floats
 from veilgrid.plan.schemes import SCHEMES
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import format_names
 
 Progress = Callable[[str, float], None]
 """Receives the name of a stage and the fraction of it that is done."""

@@ -11,17 +11,12 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from veilgrid.control.flexibility.terms import Firm, Request
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.series.times import parse_times
-from veilgrid.tables.reader import (
-    Diagnostics,
-    Row,
-    Table,
-    check_unknown_columns,
-    parse_number,
-    read_table,
-)
+from veilgrid.tables.numbers import parse_number
+from veilgrid.tables.reader import Row, Table, check_unknown_columns, read_table
 
 SHORTFALL_MIN_KW: Final = 0.05
 _LIMIT_COLUMNS: Final = "import_max_kw", "export_max_kw"

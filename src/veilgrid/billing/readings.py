@@ -4,8 +4,9 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import Finding, IgnoredColumn, InputError
-from veilgrid.tables.reader import Diagnostics, merge_repeated_findings
+from veilgrid.tables.diagnostics import merge_repeated_findings
 from veilgrid.tables.units import stem_and_unit
 
 _TAX: Final = re.compile(r"\b(vat|tax|ust|mwst|btw|tva|iva|gst)\b|steuer", re.IGNORECASE)

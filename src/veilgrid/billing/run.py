@@ -20,13 +20,14 @@ from veilgrid.billing.sharing import SharingKey
 from veilgrid.billing.statements import Address, Bill, make_bill
 from veilgrid.billing.terms import POWER_MAX_KW, BillingTerms, Member
 from veilgrid.billing.totals import MeterSeries, compute_totals
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.meters.model import Meter, MeterOptions
 from veilgrid.scenario.meters.reader import read_meters
 from veilgrid.scenario.tariff.formula import reject_repeated_vat, tax_remarks
 from veilgrid.scenario.tariff.options import TariffOptions
-from veilgrid.tables.reader import Diagnostics, merge_repeated_findings
+from veilgrid.tables.diagnostics import merge_repeated_findings
 
 
 def bill(

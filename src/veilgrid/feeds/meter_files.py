@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 from veilgrid.community.deployment_file import METER_FILES_FOLDER
 from veilgrid.community.log.records import meter_key
 from veilgrid.community.settings import Settings
+from veilgrid.diagnostics import Diagnostics, format_names
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
@@ -25,7 +26,6 @@ from veilgrid.scenario.meters.model import Meter, MeterData, MeterOptions, Quali
 from veilgrid.scenario.meters.naming import twins_of
 from veilgrid.scenario.meters.reader import read_meters
 from veilgrid.scenario.meters.settings import SETTINGS_FILE
-from veilgrid.tables.reader import Diagnostics, format_names
 
 _ROWS: Final = {"import": [0], "export": [1], "net": [0, 1]}
 _RESOLUTION_KWH: Final = 1e-6

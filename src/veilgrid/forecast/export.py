@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from veilgrid.diagnostics import format_names
 from veilgrid.errors import Finding, InputError
 from veilgrid.forecast.history import open_history, parse_date
 from veilgrid.forecast.profiles import HISTORY_DAYS
@@ -35,7 +36,7 @@ from veilgrid.forecast.scenario_forecast import (
 from veilgrid.grid.network import Floats
 from veilgrid.grid.windows import Window, windows_in
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import csv_text, format_names
+from veilgrid.tables.reader import csv_text
 
 QUANTILES: Final = (0.1, 0.5, 0.9)
 QUANTILE_FILE: Final = "quantiles/forecast.csv"

@@ -11,6 +11,7 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
+from veilgrid.diagnostics import Diagnostics, format_names
 from veilgrid.errors import Finding, InputError, ScenarioError
 from veilgrid.forecast.outdoor import OUTDOOR_FILE, read_outdoor_c
 from veilgrid.forecast.profiles import HISTORY_DAYS, MINUTES_PER_DAY
@@ -27,7 +28,6 @@ from veilgrid.scenario.discovery import may_be_input
 from veilgrid.scenario.folders import bundled_scenarios, open_scenario
 from veilgrid.scenario.recording import Recording, read_forecast_tables, read_recording
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import Diagnostics, format_names
 
 SHORT_HISTORY_DAYS = 7
 """A history of fewer days gets a warning."""

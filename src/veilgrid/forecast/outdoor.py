@@ -10,7 +10,8 @@ from veilgrid.errors import ScenarioError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.series.times import parse_times
-from veilgrid.tables.reader import check_unknown_columns, parse_number, read_table
+from veilgrid.tables.numbers import parse_number
+from veilgrid.tables.reader import check_unknown_columns, read_table
 
 OUTDOOR_FILE: Final = "outdoor_c.csv"
 _COLUMNS: Final = ("time", "outdoor")

@@ -12,10 +12,10 @@ from dataclasses import dataclass, field
 import numpy as np
 from numpy.typing import NDArray
 
+from veilgrid.diagnostics import format_names
 from veilgrid.errors import Finding, invariant
 from veilgrid.grid.network import Floats, Integers, Network, Tree
 from veilgrid.kernels import Kernel
-from veilgrid.tables.reader import format_names
 
 Complexes = NDArray[np.complex128]
 

@@ -13,12 +13,12 @@ from typing import Any, Final
 import numpy as np
 from numpy.typing import NDArray
 
+from veilgrid.diagnostics import format_names
 from veilgrid.errors import Finding
 from veilgrid.grid.ac_power_flow import LIMIT_TOLERANCE_PU, Complexes, ElectricalCheck
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats, Integers, Network
 from veilgrid.grid.site import PHASES
-from veilgrid.tables.reader import format_names
 
 LINE_ZERO_SEQUENCE: Final = 4.0
 """The default ratio Z0 / Z1 of a line, whose neutral has the impedance of a phase conductor."""

@@ -13,7 +13,7 @@ from veilgrid.files import write_file
 from veilgrid.home.member_data import needing_attention
 from veilgrid.scenario.files.devices import KNOWN_COLUMNS
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import parse_number
+from veilgrid.tables.numbers import parse_number
 
 _TABLE: Final = "devices.csv"
 _UNIT_CONVERSIONS: Final = (("_kw", "_mw", -3), ("_mw", "_kw", 3))

@@ -26,6 +26,7 @@ from veilgrid.community.log.records import is_run_by_operator
 from veilgrid.community.settings import Settings
 from veilgrid.community.state import DATA_SNAPSHOTS, PLANS, StateError
 from veilgrid.control.bid import with_sharing_rules
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import CarriedEnergy, Finding, InputError
 from veilgrid.feeds.amounts import announced_rules
 from veilgrid.feeds.day_tables import scenario_on, states_price_unit
@@ -62,7 +63,6 @@ from veilgrid.scenario.discovery import unused_files
 from veilgrid.scenario.for_date import READINGS_FILE, table_names_in
 from veilgrid.scenario.load import FILES
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import Diagnostics
 
 ENERGY_FILE: Final = "energy.csv"
 _PLANS_FOLDER: Final = "plans"

@@ -13,6 +13,7 @@ import numpy as np
 
 from veilgrid.community.settings import Settings
 from veilgrid.community.state import StateError
+from veilgrid.diagnostics import format_names
 from veilgrid.errors import Finding, InputError
 from veilgrid.forecast.history import open_history
 from veilgrid.forecast.profiles import HISTORY_DAYS, MINUTES_PER_DAY
@@ -34,7 +35,6 @@ from veilgrid.home.hosted_history import hosted_net_demand
 from veilgrid.home.member_data import HISTORY_FOLDER
 from veilgrid.home.meters import DEVICE_TABLE, ENERGY_TABLE, MeterHistory
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import format_names
 
 LOAD, REACTIVE = "load", "reactive"
 _COVERAGE_MIN: Final = 0.5

@@ -11,11 +11,11 @@ from veilgrid.community.daily.charter_values import values_on
 from veilgrid.community.directory import is_run_by_operator, member_buses
 from veilgrid.community.log.folder import read_state, with_old_values
 from veilgrid.community.settings import Settings
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import VeilgridError
 from veilgrid.feeds.meter_files import MeterFiles
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.tables.reader import Diagnostics
 
 _EARLIER_SPANS: Final = 4
 _log = logging.getLogger("veilgrid.node")

@@ -14,6 +14,7 @@ from typing import Final
 
 import numpy as np
 
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.files import write_file
 from veilgrid.grid.horizon import Horizon
@@ -21,16 +22,14 @@ from veilgrid.scenario.discovery import InputFile, match_files, may_be_input, re
 from veilgrid.scenario.series.time_columns import TIME_ALIASES, in_time_zone, parse_zone
 from veilgrid.scenario.series.times import TIME_ADVICE, parse_times
 from veilgrid.scenario.timestamps import parse_time
+from veilgrid.tables.columns import HeaderMatcher, TableSchema
+from veilgrid.tables.diagnostics import merge_repeated_findings
+from veilgrid.tables.numbers import parse_number
 from veilgrid.tables.reader import (
-    Diagnostics,
-    HeaderMatcher,
     Row,
     Table,
-    TableSchema,
     check_unknown_columns,
     csv_text,
-    merge_repeated_findings,
-    parse_number,
     parse_table,
     read_sheet,
 )
@@ -164,16 +163,16 @@ def _rows(
     file: InputFile | None, schema: TableSchema, horizon: Horizon | None, diagnostics: Diagnostics
 ) -> Iterator[tuple[Table, Row, str]]:
     """Yield each row with its time in ISO 8601, or with nothing if an optional time is absent."""
-    sheet = (
-        read_sheet(file.name, file.content, HeaderMatcher(schema), diagnostics) if file else None
-    )
-    if file is None or sheet is None:
+    if file is None:
         return
-    header = sheet.rows[HeaderMatcher(schema).find_header_row(sheet.rows)[0]][1]
-    zones = {label: zone for label in header if (zone := parse_zone(label))}
-    matcher = HeaderMatcher(replace(schema, aliases={"time": (*TIME_ALIASES["time"], *zones)}))
-    table = parse_table(file.name, sheet, matcher, diagnostics)
-    if table is None:
+    try:
+        sheet = read_sheet(file.name, file.content, HeaderMatcher(schema), diagnostics)
+        header = sheet.rows[HeaderMatcher(schema).find_header_row(sheet.rows)[0]][1]
+        zones = {label: zone for label in header if (zone := parse_zone(label))}
+        matcher = HeaderMatcher(replace(schema, aliases={"time": (*TIME_ALIASES["time"], *zones)}))
+        table = parse_table(file.name, sheet, matcher, diagnostics)
+    except InputError as error:
+        diagnostics.errors += error.findings
         return
     check_unknown_columns(table, (*schema.required, *schema.optional), diagnostics)
     zoned_horizon = horizon and in_time_zone(horizon, next(iter(zones.values()), None))

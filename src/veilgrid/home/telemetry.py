@@ -10,6 +10,7 @@ from typing import Final, TypeVar
 
 import numpy as np
 
+from veilgrid.diagnostics import Diagnostics, format_names, suggest_name
 from veilgrid.errors import Finding
 from veilgrid.grid.devices import Device
 from veilgrid.grid.horizon import Horizon
@@ -32,11 +33,6 @@ from veilgrid.scenario.plausibility import power_ceiling
 from veilgrid.scenario.scenario import Scenario
 from veilgrid.scenario.series.resampling import overlaps
 from veilgrid.tables.encoding import fold_name
-from veilgrid.tables.reader import (
-    Diagnostics,
-    format_names,
-    suggest_name,
-)
 from veilgrid.tables.units import format_power
 
 __all__ = [

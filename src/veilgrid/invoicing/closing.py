@@ -14,11 +14,11 @@ from pathlib import Path
 from veilgrid.billing import archive as periods
 from veilgrid.billing.archive import ClosedBill
 from veilgrid.billing.statements import Bill
+from veilgrid.diagnostics import format_names
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.invoicing import extra
 from veilgrid.invoicing.issuing import DUE_DAYS, IssuedInvoices, document_dates, draft_invoices
 from veilgrid.invoicing.register import REGISTER_FOLDER, load_batches
-from veilgrid.tables.reader import format_names
 
 
 @dataclass(frozen=True, kw_only=True)

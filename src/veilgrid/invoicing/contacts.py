@@ -15,10 +15,11 @@ import msgspec
 
 from veilgrid.billing.addresses import addresses_of, read_address_table
 from veilgrid.billing.statements import ISSUER, Address
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.timestamps import parse_time
-from veilgrid.tables.reader import Diagnostics, Row, Table
+from veilgrid.tables.reader import Row, Table
 
 _LANGUAGES: Final = {
     **dict.fromkeys(("en", "english", "englisch"), "en"),

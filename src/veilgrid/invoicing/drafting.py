@@ -14,12 +14,12 @@ from veilgrid.billing.archive import (
 )
 from veilgrid.billing.statements import ISSUER, Address, Bill, Statement, metering_points
 from veilgrid.billing.terms import BillingTerms
+from veilgrid.diagnostics import format_names
 from veilgrid.errors import Finding, invariant
 from veilgrid.invoicing.contacts import Contact
 from veilgrid.invoicing.documents import Invoice, Previous, has_mean_prices, sections
 from veilgrid.invoicing.register import Batch
 from veilgrid.invoicing.sepa import Payment, plan_payment
-from veilgrid.tables.reader import format_names
 
 
 @dataclass(frozen=True)

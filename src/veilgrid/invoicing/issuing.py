@@ -10,6 +10,7 @@ from typing import Any, Final, Literal
 
 from veilgrid.billing.archive import BILL_FILE, ClosedBill, load_revisions, locked
 from veilgrid.billing.statements import ISSUER, Bill
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import Finding, InputError, SetupError
 from veilgrid.invoicing.contacts import Contact, read_contacts
 from veilgrid.invoicing.documents import Invoice
@@ -17,7 +18,7 @@ from veilgrid.invoicing.drafting import Dates, batch_warnings, draft_batch, with
 from veilgrid.invoicing.extra import require_extra
 from veilgrid.invoicing.register import REGISTER_FOLDER, Batch, load_batches, store_batch
 from veilgrid.invoicing.sepa import payments_csv, sepa_files
-from veilgrid.tables.reader import Diagnostics, csv_text
+from veilgrid.tables.reader import csv_text
 
 DUE_DAYS: Final = 14
 Amount = Literal["full", "difference"]

@@ -23,6 +23,7 @@ import numpy as np
 from veilgrid.billing.readings import raise_errors
 from veilgrid.community.daily.stored_plan import StoredSite, load_plan
 from veilgrid.community.settings import Settings
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import Finding, InputError, VeilgridError
 from veilgrid.grid.day import Day
 from veilgrid.grid.network import Floats
@@ -35,7 +36,7 @@ from veilgrid.scenario.for_date import READINGS_FILE, is_readings_file
 from veilgrid.scenario.meters.model import MeterOptions
 from veilgrid.scenario.meters.reader import read_meters
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import Diagnostics, format_more_rows, merge_repeated_findings
+from veilgrid.tables.diagnostics import format_more_rows, merge_repeated_findings
 
 POLL_S: Final = 5.0
 _PLAUSIBLE_FACTOR: Final = 20.0

@@ -24,13 +24,13 @@ from veilgrid.coordination.outcome import (
     Interrupted,
     ProgressCallback,
 )
+from veilgrid.diagnostics import suggest_name
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.day import Day
 from veilgrid.grid.lindistflow import Limits
 from veilgrid.grid.network import Floats
 from veilgrid.plan.integer_choices import DecisionStage
 from veilgrid.secret import Randomness, SystemRandomness
-from veilgrid.tables.reader import suggest_name
 
 if TYPE_CHECKING:
     from veilgrid.coordination.neighbour.stopping import Coordination

@@ -13,7 +13,7 @@ from veilgrid.scenario.files.devices import DEVICE_COLUMNS, EXTRA_DEVICE_COLUMNS
 from veilgrid.scenario.load import FILES
 from veilgrid.scenario.settings import toml_line
 from veilgrid.tables.cells import unescape_formula
-from veilgrid.tables.reader import suggest_name
+from veilgrid.tables.diagnostics import suggest_name
 
 NUMERIC_COLUMNS = (
     *BRANCH_COLUMNS[2:],

@@ -11,7 +11,7 @@ from typing import Final
 
 from veilgrid.errors import SupersededTable
 from veilgrid.tables.cells import Sheet
-from veilgrid.tables.diagnostics import Diagnostics, suggest_name
+from veilgrid.tables.diagnostics import Diagnostics, collecting, suggest_name
 from veilgrid.tables.encoding import fold_name
 from veilgrid.tables.units import stem_and_unit
 from veilgrid.tables.workbook import is_workbook, read_sheets
@@ -120,7 +120,10 @@ def _tables_in(
     """Yield the tables in a file: the file itself, or the sheets of a scenario workbook."""
     match = _match_file_name(name, standard_names)
     if is_workbook(data) and (match is None or match[0].endswith(".toml")):
-        for sheet in read_sheets(name, data, diagnostics):
+        sheets = []
+        with collecting(diagnostics):
+            sheets = read_sheets(name, data)
+        for sheet in sheets:
             label = f"{name} sheet {sheet.name}"
             if match := _match_stem(sheet.name, standard_names):
                 # Its texts have decimal points, as those of a CSV file do.

@@ -7,7 +7,7 @@ from veilgrid.errors import InputError
 from veilgrid.scenario.discovery import match_files, refers_to_table
 from veilgrid.scenario.load import FILES
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import Diagnostics
+from veilgrid.tables.diagnostics import Diagnostics
 
 READINGS_FILE: Final = "readings_mw.csv"
 

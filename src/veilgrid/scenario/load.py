@@ -35,7 +35,7 @@ from veilgrid.scenario.settings import NETWORK_KEYS, read_settings
 from veilgrid.scenario.sources.options import SourceOptions, read_sources, section_header
 from veilgrid.scenario.tariff.table import fixed_prices
 from veilgrid.scenario.time_axis import read_horizon
-from veilgrid.tables.reader import Diagnostics, format_names, suggest_name
+from veilgrid.tables.diagnostics import Diagnostics, format_names, suggest_name
 
 REQUIRED_FILES = {
     "scenario.toml": "names the horizon, the currency and the substation",

@@ -12,14 +12,16 @@ from typing import Any, Final
 
 from veilgrid.errors import InputError
 from veilgrid.grid.horizon import Horizon
-from veilgrid.grid.network import Branch, Bus, Floats
+from veilgrid.grid.network import Branch, Bus
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.sources.options import SourceOptions, section_header
 from veilgrid.scenario.sources.reader import SeriesTable
 from veilgrid.scenario.sources.table import Request, SourceTable
 from veilgrid.tables.aliases import DEVICE_SYNONYMS
+from veilgrid.tables.columns import TableSchema
+from veilgrid.tables.diagnostics import Diagnostics
 from veilgrid.tables.encoding import fold_name
-from veilgrid.tables.reader import Diagnostics, Row, Table, TableSchema, read_table
+from veilgrid.tables.reader import Row, Table, read_table
 from veilgrid.tables.units import unit_of
 
 MEASURED_FILES: Final = {
@@ -55,8 +57,6 @@ class PartialScenario:
         Each branch with its row number in ``branches.csv``, and the rows by that number.
     devices, devices_table
         Each device's row with its parsed values, and the whole table of ``devices.csv``.
-    series
-        The devices' time series, by name (such as ``available_mw``) and device.
     tables
         The time series tables that have been read, by their standard names.
     sources, downloads
@@ -82,7 +82,6 @@ class PartialScenario:
     branch_rows: dict[int, Row] = field(default_factory=dict)
     devices: list[tuple[Row, dict[str, Any]]] = field(default_factory=list)
     devices_table: Table | None = None
-    series: dict[str, dict[str, Floats]] = field(default_factory=dict)
     tables: dict[str, SeriesTable] = field(default_factory=dict)
     sources: dict[str, list[SourceOptions]] = field(default_factory=dict)
     downloads: dict[str, InputFile] = field(default_factory=dict)

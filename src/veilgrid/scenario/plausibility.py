@@ -14,7 +14,8 @@ from veilgrid.grid.lindistflow import linear_flows
 from veilgrid.grid.network import Branch, Floats, Network
 from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.scenario.partial import PartialScenario
-from veilgrid.tables.reader import Diagnostics, Row, format_more_rows, format_names
+from veilgrid.tables.diagnostics import Diagnostics, format_more_rows, format_names
+from veilgrid.tables.reader import Row
 from veilgrid.tables.units import format_power
 
 POWER_PER_KV = 8.0

@@ -28,7 +28,7 @@ from veilgrid.scenario.series.resampling import first_instant
 from veilgrid.scenario.sources.exports import warn_of_netting
 from veilgrid.scenario.sources.options import FORECAST_FILE, LOAD_FILE, TARIFF_FILE
 from veilgrid.scenario.sources.reader import SeriesTable
-from veilgrid.tables.reader import Diagnostics, merge_repeated_findings
+from veilgrid.tables.diagnostics import Diagnostics, merge_repeated_findings
 from veilgrid.tables.units import format_power
 
 _INTERVAL_COUNT_MAX: Final = 1_000_000

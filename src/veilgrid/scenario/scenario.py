@@ -20,7 +20,7 @@ from veilgrid.scenario.files.devices import format_cops, format_devices
 from veilgrid.scenario.files.time_series import format_time_series
 from veilgrid.scenario.load import FILES, read_files
 from veilgrid.scenario.settings import format_settings
-from veilgrid.tables.reader import merge_repeated_findings
+from veilgrid.tables.diagnostics import merge_repeated_findings
 
 if TYPE_CHECKING:
     import pandas as pd

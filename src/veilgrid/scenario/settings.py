@@ -1,25 +1,19 @@
 """Read and write ``scenario.toml``: its keys, their types and their ranges."""
 
-import json
 import math
 from typing import Any
 
 import numpy as np
 
 from veilgrid.grid.scenario_data import ScenarioData
-from veilgrid.scenario._toml import parse_toml
+from veilgrid.scenario.toml_files import read_toml, toml_value
 from veilgrid.tables.cells import Sheet
-from veilgrid.tables.encoding import decode_text, normalise_text
-from veilgrid.tables.numbers import NumberRange
-from veilgrid.tables.reader import (
-    Diagnostics,
-    parse_number,
-    suggest_name,
-)
+from veilgrid.tables.diagnostics import Diagnostics, suggest_name
+from veilgrid.tables.encoding import normalise_text
+from veilgrid.tables.numbers import NumberRange, parse_number
 from veilgrid.tables.units import unit_of
 
 FILE = "scenario.toml"
-TOML_BYTES_MAX = 2**20
 SECTIONS = "sections"
 """The key under which :func:`read_settings` returns the TOML sections, such as ``[[load]]``.
 
@@ -59,15 +53,6 @@ NETWORK_KEYS = (
     *("voltage_min_pu", "voltage_max_pu", "voltage_margin_pu"),
 )
 """The settings that are fields of the network."""
-
-
-def read_toml(file: str, data: bytes, diagnostics: Diagnostics) -> dict[str, Any] | None:
-    """Return the keys of a file of settings, or report why it cannot be parsed."""
-    if len(data) > TOML_BYTES_MAX:
-        diagnostics.add_error(file, f"has more than {TOML_BYTES_MAX >> 20} MB", "is it a table?")
-        return None
-    text = decode_text(file, data, diagnostics)
-    return None if text is None else parse_toml(file, text, diagnostics)
 
 
 def _keys_of(sheet: Sheet) -> dict[str, Any]:
@@ -191,8 +176,5 @@ def toml_line(key: str, value: object) -> str:
     native = value.item() if isinstance(value, np.generic) else value
     is_number = isinstance(native, int | float) and not isinstance(native, bool)
     is_bare_key = key.isascii() and key.replace("_", "").isalnum()
-    return f"{key if is_bare_key else _quote(key)} = {native if is_number else _quote(str(native))}"
-
-
-def _quote(text: str) -> str:
-    return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f")
+    text = native if is_number else toml_value(str(native))
+    return f"{key if is_bare_key else toml_value(key)} = {text}"

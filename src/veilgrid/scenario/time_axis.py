@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.settings import FILE, TEXT_SETTINGS
 from veilgrid.scenario.timestamps import parse_time
-from veilgrid.tables.diagnostics import Diagnostics, suggest_name
+from veilgrid.tables.diagnostics import Diagnostics, collecting, input_error, suggest_name
 
 DST_ZONES: Final = (
     *("Europe/Berlin", "Europe/London", "Europe/Helsinki"),
@@ -23,30 +23,24 @@ _DAY: Final = timedelta(days=1)
 
 def read_horizon(settings: dict[str, Any], diagnostics: Diagnostics) -> Horizon | None:
     """Return the horizon, or ``None`` if the settings have errors."""
-    zone = _read_zone(settings, diagnostics)
-    if zone is None and "time_zone" in settings:
-        return None
-    start = _read_start(settings["start"], zone, diagnostics) if "start" in settings else None
-    minutes = settings.get("interval_minutes")
-    if start is None or minutes is None:
-        return None
-    count = settings.get("interval_count") or _intervals_per_day(start, minutes, diagnostics)
-    if count is None:
-        return None
-    end = start.astimezone(UTC) + timedelta(minutes=minutes * count)
-    zone = zone or _infer_zone(start, end, diagnostics)
-    return Horizon(
-        start=start.isoformat(),
-        interval_minutes=minutes,
-        interval_count=count,
-        time_zone=zone.key if zone else "",
-    )
+    horizon = None
+    with collecting(diagnostics):
+        zone = _read_zone(settings["time_zone"], diagnostics) if "time_zone" in settings else None
+        start = _read_start(settings["start"], zone, diagnostics) if "start" in settings else None
+        if start and (minutes := settings.get("interval_minutes")):
+            count = settings.get("interval_count") or _intervals_per_day(start, minutes)
+            end = start.astimezone(UTC) + timedelta(minutes=minutes * count)
+            zone = zone or _infer_zone(start, end, diagnostics)
+            horizon = Horizon(
+                start=start.isoformat(),
+                interval_minutes=minutes,
+                interval_count=count,
+                time_zone=zone.key if zone else "",
+            )
+    return horizon
 
 
-def _read_zone(settings: dict[str, Any], diagnostics: Diagnostics) -> ZoneInfo | None:
-    name = settings.get("time_zone")
-    if name is None:
-        return None
+def _read_zone(name: str, diagnostics: Diagnostics) -> ZoneInfo:
     try:
         return ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError):
@@ -61,8 +55,7 @@ def _read_zone(settings: dict[str, Any], diagnostics: Diagnostics) -> ZoneInfo |
     advice = suggest_name(name, zone_names) or TEXT_SETTINGS["time_zone"]
     if re.search(r"[+-]\d", name):
         advice = 'write a zone such as "Europe/Berlin", or omit it and add the offset to start'
-    diagnostics.add_error(location, f"is {name!r}, no such zone is known", advice)
-    return None
+    raise input_error(location, f"is {name!r}, no such zone is known", advice)
 
 
 def _city(zone: str) -> str:
@@ -70,43 +63,39 @@ def _city(zone: str) -> str:
     return "" if zone.startswith("Etc/") else zone.rpartition("/")[2].casefold()
 
 
-def _read_start(text: str, zone: ZoneInfo | None, diagnostics: Diagnostics) -> datetime | None:
+def _read_start(text: str, zone: ZoneInfo | None, diagnostics: Diagnostics) -> datetime:
     """Read the start as a moment in its zone or with its offset."""
     location = f"{FILE} key start"
     first, second = parse_time(text, date.max)
     if first is None and second is None:
         problem = f"is {text[:40]!r}, no such date and time exists"
-        diagnostics.add_error(location, problem, TEXT_SETTINGS["start"])
-    elif first is None or second is None or first != second:
-        diagnostics.add_error(
-            location, f"is {text!r}, which is an ambiguous date", "write 2026-05-04 00:00"
-        )
-    elif first.tzinfo is not None:
+        raise input_error(location, problem, TEXT_SETTINGS["start"])
+    if first is None or first != second:
+        problem = f"is {text!r}, which is an ambiguous date"
+        raise input_error(location, problem, "write 2026-05-04 00:00")
+    if first.tzinfo is not None:
         start = first.astimezone(zone or first.tzinfo)
         if start.replace(tzinfo=None) != first.replace(tzinfo=None):
             diagnostics.add_warning(
                 location, f"is {text}, when clocks in {zone} show {start:%H:%M}"
             )
         return start
-    elif zone is None:
+    if zone is None:
         advice = 'add time_zone, e.g. "Europe/Berlin", or an offset, e.g. +02:00'
-        diagnostics.add_error(location, f"is {text!r}, a local time without a time zone", advice)
-    else:
-        start = first.replace(tzinfo=zone)
-        if start.astimezone(UTC).astimezone(zone).replace(tzinfo=None) == first:
-            return start
-        diagnostics.add_error(location, f"is {text!r}, which daylight saving skips in {zone}")
-    return None
+        raise input_error(location, f"is {text!r}, a local time without a time zone", advice)
+    start = first.replace(tzinfo=zone)
+    if start.astimezone(UTC).astimezone(zone).replace(tzinfo=None) != first:
+        raise input_error(location, f"is {text!r}, which daylight saving skips in {zone}")
+    return start
 
 
-def _intervals_per_day(start: datetime, minutes: int, diagnostics: Diagnostics) -> int | None:
+def _intervals_per_day(start: datetime, minutes: int) -> int:
     """Return the number of intervals until the local time of the start recurs."""
     length = (start + _DAY).astimezone(UTC) - start.astimezone(UTC)
     count, remainder = divmod(length, timedelta(minutes=minutes))
     if remainder:
         problem = f"is missing, and intervals of {minutes} minutes do not fill a day"
-        diagnostics.add_error(f"{FILE} key interval_count", problem)
-        return None
+        raise input_error(f"{FILE} key interval_count", problem)
     return count
 
 

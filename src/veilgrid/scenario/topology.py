@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import TypeVar
 
 from veilgrid.grid.network import Branch
-from veilgrid.tables.reader import Diagnostics, format_names
+from veilgrid.tables.diagnostics import Diagnostics, format_names
 
 FILE = "branches.csv"
 Node = TypeVar("Node")
@@ -24,7 +24,7 @@ def check_radial(
     explain them.
     """
     neighbours: dict[str, dict[str, int]] = {bus: {} for bus in buses}
-    component = {bus: bus for bus in buses}
+    component = {bus: [bus] for bus in buses}
     loops = []
     for line, branch in branches:
         start, end = str(branch.parent), str(branch.child)
@@ -33,11 +33,13 @@ def check_radial(
         elif end in neighbours[start]:
             problem = f"buses {start} and {end} are already joined in row {neighbours[start][end]}"
             diagnostics.add_error(f"{FILE} row {line}", problem, "merge parallel branches into one")
-        elif _find_root(component, start) == _find_root(component, end):
+        elif component[start] is component[end]:
             loops.append((line, start, end))
         else:
             neighbours[start][end] = neighbours[end][start] = line
-            component[_find_root(component, start)] = _find_root(component, end)
+            smaller, larger = sorted((component[start], component[end]), key=len)
+            larger += smaller
+            component |= dict.fromkeys(smaller, larger)
     parent: dict[str, str] = {}
     trees = [_grow_tree(neighbours, bus, parent) for bus in (slack, *buses) if bus not in parent]
     for line, start, end in loops:
@@ -57,14 +59,6 @@ def check_radial(
             f"no path leads from substation {slack} to bus {format_names(island)}",
             f"add the missing branch to {FILE}",
         )
-
-
-def _find_root(component: dict[str, str], bus: str) -> str:
-    """Return the representative of a bus's connected component (union-find)."""
-    while component[bus] != bus:
-        component[bus] = component[component[bus]]
-        bus = component[bus]
-    return bus
 
 
 def _grow_tree(

@@ -10,9 +10,10 @@ from typing import Final
 
 from veilgrid.tables.units import Unit, unit_of
 
-_CANONICAL: Final = re.compile(
+CANONICAL: Final = re.compile(
     r"-?(\d+(\.(\d{1,2}|\d{4,}))?|(0|\d{4,})\.\d+|\d+\.\d+(?=[eE]))([eE][+-]?\d+)?", re.ASCII
 )
+"""An unambiguous number with a decimal point."""
 _THREE_DECIMALS: Final = re.compile(r"-?[1-9]\d{0,2}\.\d{3}", re.ASCII)
 _NUMBER_WITH_UNIT: Final = re.compile(
     r"(?P<front>[^\d.,\s+-]*)\s*(?P<sign>[+-]?)\s*(?P<inner>[^\d.,\s+-]*)\s*"
@@ -44,11 +45,6 @@ class Numeral:
     with_point: str
     with_comma: str
     unit: Unit | None = None
-
-
-def is_canonical(text: str) -> bool:
-    """Return whether a text is an unambiguous number with a decimal point."""
-    return _CANONICAL.fullmatch(text) is not None
 
 
 def parse_numeral(text: str) -> Numeral | None:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
-from veilgrid.tables.diagnostics import Diagnostics
+from veilgrid.tables.diagnostics import input_error
 from veilgrid.tables.encoding import normalise_text
 
 SEPARATORS: Final = ",;\t|"
@@ -79,53 +79,46 @@ def unescape_formula(text: str) -> str:
     return text[2:-1] if text.startswith('="') and text.endswith('"') else text
 
 
-def decompress(file: str, data: bytes, diagnostics: Diagnostics) -> bytes | None:
+def decompress(file: str, data: bytes) -> bytes:
     """Return the contents of a file that may be compressed with gzip, if they are within limits."""
     is_packed = data.startswith(b"\x1f\x8b")
-    chunks, size, rows, cells, excess = [], 0, 0, 0, ""
-    if len(data) > UNPACKED_MAX:
-        excess = f"{UNPACKED_MAX >> 20} MB"
+    chunks, size, rows, cells = [], 0, 0, 0
     try:  # A gzip file may have been written in several pieces.
         with gzip.open(io.BytesIO(data)) if is_packed else io.BytesIO(data) as stream:
-            while not excess and (chunk := stream.read(CHUNK_BYTES)):
+            while chunk := stream.read(CHUNK_BYTES):
                 chunks += [chunk] if is_packed else []
                 size += len(chunk)
                 rows += max(chunk.count(b"\n"), chunk.count(b"\r"))
                 cells += max(chunk.count(separator.encode()) for separator in SEPARATORS)
-                if size > UNPACKED_MAX:
+                if max(size, len(data)) > UNPACKED_MAX:
                     excess = f"{UNPACKED_MAX >> 20} MB"
                 elif rows > UNPACKED_ROWS_MAX:
                     excess = f"{UNPACKED_ROWS_MAX:,} rows"
                 elif cells > UNPACKED_CELLS_MAX:
                     excess = f"{UNPACKED_CELLS_MAX:,} cells"
+                else:
+                    continue
+                verb = "unpacks to" if is_packed or data.startswith(b"PK") else "has"
+                raise input_error(file, f"{verb} more than {excess}", SMALLER_ADVICE)
     except (OSError, EOFError, zlib.error):
-        diagnostics.add_error(file, "is a damaged gzip file", "unpack it, or save it again")
-        return None
-    if excess:
-        verb = "unpacks to" if data.startswith((b"\x1f\x8b", b"PK")) else "has"
-        problem = f"{verb} more than {excess}"
-        diagnostics.add_error(file, problem, SMALLER_ADVICE)
-        return None
+        raise input_error(file, "is a damaged gzip file", "unpack it, or save it again") from None
     return b"".join(chunks) if is_packed else data
 
 
-def parse_sheet(
-    file: str, text: str, find_header: HeaderSearch, diagnostics: Diagnostics
-) -> Sheet | None:
-    """Split a text into rows, or report why it is no table and return ``None``."""
+def parse_sheet(file: str, text: str, find_header: HeaderSearch) -> Sheet:
+    """Split a text into rows, or raise an `InputError` that says why it is no table."""
     head = list(islice(_lines(text), HEADER_SEARCH_ROWS))
     for number, line in enumerate(head, 1):
         if (count := 1 + max(map(line.count, SEPARATORS))) > COLUMN_COUNT_MAX:
             problem = f"has {count} columns, at most {COLUMN_COUNT_MAX}"
-            diagnostics.add_error(f"{file} row {number}", problem, "split it into several files")
-            return None
+            raise input_error(f"{file} row {number}", problem, "split it into several files")
     separator = _detect_separator(head, find_header)
     rows, error = _rows(_lines(text), separator or ",", is_strict=bool(separator))
     if error:
-        diagnostics.add_error(f"{file} row {error[0]}", *_explain_csv_error(error[1]))
-    elif not rows:
-        diagnostics.add_error(file, "is empty")  # It holds only separators or blank characters.
-    return Sheet("", separator, rows) if rows and not error else None
+        raise input_error(f"{file} row {error[0]}", *_explain_csv_error(error[1]))
+    if not rows:
+        raise input_error(file, "is empty")  # It holds only separators or blank characters.
+    return Sheet("", separator, rows)
 
 
 def _detect_separator(head: Sequence[str], find_header: HeaderSearch) -> str:

@@ -4,16 +4,30 @@ A ``Finding`` is one error or warning: its location, the problem and advice on h
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 
-from veilgrid.diagnostics import LISTED_NAMES_MAX as LISTED_NAMES_MAX
 from veilgrid.diagnostics import Diagnostics as Diagnostics
 from veilgrid.diagnostics import format_names as format_names
 from veilgrid.diagnostics import suggest_name as suggest_name
-from veilgrid.errors import Finding
+from veilgrid.errors import Finding, InputError
 
 MERGE_THRESHOLD = 4
 """The number of similar errors from which they are merged into one."""
+
+
+def input_error(where: str, problem: str, advice: str = "") -> InputError:
+    """Return the exception for an error after which a file cannot be read any further."""
+    return InputError([Finding(where, problem, advice)])
+
+
+@contextmanager
+def collecting(diagnostics: Diagnostics) -> Iterator[None]:
+    """Record the errors of an `InputError` that ends the block, so that the reading goes on."""
+    try:
+        yield
+    except InputError as error:
+        diagnostics.errors += error.findings
 
 
 def merge_repeated_findings(findings: Iterable[Finding]) -> list[Finding]:
@@ -41,9 +55,8 @@ def merge_repeated_findings(findings: Iterable[Finding]) -> list[Finding]:
 
 def format_more_rows(count: int, where: str = "") -> str:
     """Return a phrase that counts further rows with the same error; empty if there are none."""
-    return f"; {count} more row{'s' * (count > 1)} {where} likewise".replace("  ", " ") * (
-        count > 0
-    )
+    rows = f"{count} more row{'s' if count > 1 else ''} {where}".rstrip()
+    return f"; {rows} likewise" if count > 0 else ""
 
 
 def quote_text(text: str) -> str:

@@ -6,7 +6,7 @@ import unicodedata
 from functools import lru_cache
 from typing import Final
 
-from veilgrid.tables.diagnostics import Diagnostics, quote_text
+from veilgrid.tables.diagnostics import Diagnostics, input_error, quote_text
 
 SAVE_AS_CSV_ADVICE: Final = 'save it as "CSV UTF-8"'
 _BINARY_SIGNATURES: Final = {
@@ -39,16 +39,15 @@ letters.
 """
 
 
-def decode_text(file: str, data: bytes, diagnostics: Diagnostics) -> str | None:
-    """Return the text of a file, or report that it is binary or in an unknown encoding.
+def decode_text(file: str, data: bytes, diagnostics: Diagnostics) -> str:
+    """Return the text of a file, or raise an `InputError` if it is binary or its encoding unknown.
 
     UTF-8 and UTF-16 are distinguished by byte-order marks and zero bytes. Any other file is read as
     Windows-1252 with a warning, provided that its words are plausible in that code page.
     """
     for signature, kind in _BINARY_SIGNATURES.items():
         if data.startswith(signature):
-            diagnostics.add_error(file, f"is not a text file but {kind}", SAVE_AS_CSV_ADVICE)
-            return None
+            raise input_error(file, f"is not a text file but {kind}", SAVE_AS_CSV_ADVICE)
     encoding = next(
         (name for mark, name in _BYTE_ORDER_MARKS if data.startswith(mark)),
         _detect_without_bom(data),
@@ -57,23 +56,14 @@ def decode_text(file: str, data: bytes, diagnostics: Diagnostics) -> str | None:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
         line = data[: error.start].count(b"\n") + 1
-        fallback = _decode_windows_1252(data) if encoding == "utf-8" else "is not UTF-8 text"
-        if isinstance(fallback, str):
-            diagnostics.add_error(f"{file} row {line}", fallback, SAVE_AS_CSV_ADVICE)
-            return None
-        text, sample = fallback
-        problem = f"is read as Windows-1252 text, {quote_text(sample)} for example"
-        diagnostics.add_warning(
-            f"{file} row {line}", problem, f"if that looks wrong, {SAVE_AS_CSV_ADVICE}"
-        )
+        location = f"{file} row {line}"
+        if encoding != "utf-8":
+            raise input_error(location, "is not UTF-8 text", SAVE_AS_CSV_ADVICE) from None
+        text = _decode_windows_1252(location, data, diagnostics)
     if "\0" in text:
-        diagnostics.add_error(
-            file, "holds NUL characters: it is not UTF-8 text", SAVE_AS_CSV_ADVICE
-        )
-        return None
+        raise input_error(file, "holds NUL characters: it is not UTF-8 text", SAVE_AS_CSV_ADVICE)
     if not text.strip("\ufeff \t\r\n"):
-        diagnostics.add_error(file, "is empty")
-        return None
+        raise input_error(file, "is empty")
     return text
 
 
@@ -90,18 +80,23 @@ def _detect_without_bom(data: bytes) -> str:
     return "utf-8"
 
 
-def _decode_windows_1252(data: bytes) -> tuple[str, str] | str:
-    """Decode Windows-1252 and return the text with a sample word, or the reason for failure."""
+def _decode_windows_1252(location: str, data: bytes, diagnostics: Diagnostics) -> str:
+    """Decode Windows-1252 with a warning that shows a sample word, if that is plausible."""
     if re.search(rb"[A-Za-z][\xc3-\xc5][\x80-\xbf]([A-Za-z,;\s]|$)", data):
-        return "is not UTF-8 text, although other rows are"
+        raise input_error(
+            location, "is not UTF-8 text, although other rows are", SAVE_AS_CSV_ADVICE
+        )
     text = data.decode("cp1252", errors="replace")
     has_control_characters = any(
         letter < " " and letter not in "\t\r\n\f" for letter in text[:10_000]
     )
     if "\ufffd" in text or has_control_characters or _OTHER_CODE_PAGE.search(text):
-        return "is not UTF-8 text, and its code page cannot be determined"
+        problem = "is not UTF-8 text, and its code page cannot be determined"
+        raise input_error(location, problem, SAVE_AS_CSV_ADVICE)
     match = re.search(r"[^\s,;\t|\"]*[^\x00-\x7f][^\s,;\t|\"]*", text)
-    return text, match[0] if match else ""
+    problem = f"is read as Windows-1252 text, {quote_text(match[0] if match else '')} for example"
+    diagnostics.add_warning(location, problem, f"if that looks wrong, {SAVE_AS_CSV_ADVICE}")
+    return text
 
 
 def normalise_text(text: str) -> str:

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from veilgrid.tables._sheet_xml import disambiguate_decimals
 from veilgrid.tables.cells import NormalisedCells, Sheet
-from veilgrid.tables.diagnostics import Diagnostics, format_names
+from veilgrid.tables.diagnostics import Diagnostics, format_names, input_error
 
 DEPTH_MAX: Final = 32
 SIZE_MAX: Final = 64 * 2**20
@@ -25,30 +25,28 @@ def is_json(text: str) -> bool:
     return re.match(r'\s*(\{\s*["}]|\[\s*[\[{])', text) is not None
 
 
-def parse_json_sheet(file: str, text: str, diagnostics: Diagnostics) -> Sheet | None:
+def parse_json_sheet(file: str, text: str, diagnostics: Diagnostics) -> Sheet:
     """Return the longest series of a JSON text, together with others of the same columns.
 
     Series with "forecast" in their path are preferred. Where several series are returned, the
     column ``path`` tells them apart.
     """
     if len(text) > SIZE_MAX:
-        diagnostics.add_error(
+        raise input_error(
             file, f"is more than {SIZE_MAX >> 20} MB of JSON", "download a shorter period"
         )
-        return None
     try:
         series = dict(_find_series(json.loads(text), "", 0))
     except RecursionError:
-        diagnostics.add_error(file, f"is JSON that is nested more than {DEPTH_MAX} levels deep")
-        return None
+        raise input_error(
+            file, f"is JSON that is nested more than {DEPTH_MAX} levels deep"
+        ) from None
     except ValueError as error:
-        diagnostics.add_error(file, f"is not valid JSON: {error}", "download it again")
-        return None
+        raise input_error(file, f"is not valid JSON: {error}", "download it again") from None
     if not series:
-        diagnostics.add_error(
+        raise input_error(
             file, "is JSON without a time series", "is it an error message of the service?"
         )
-        return None
     preferred = {path: series[path] for path in series if "forecast" in path.lower()} or series
     main = max(preferred.values(), key=len)
     used = {path: records for path, records in preferred.items() if set(records[0]) == set(main[0])}
@@ -63,8 +61,7 @@ def parse_json_sheet(file: str, text: str, diagnostics: Diagnostics) -> Sheet | 
     ]
     header = list(dict.fromkeys(key for record in records for key in record))
     if len(header) > _COLUMNS_MAX:
-        diagnostics.add_error(file, f"has records with more than {_COLUMNS_MAX} different keys")
-        return None
+        raise input_error(file, f"has records with more than {_COLUMNS_MAX} different keys")
     normalised = NormalisedCells()
     rows = [[normalised[_as_text(record.get(key))] for key in header] for record in records]
     return Sheet("", ",", list(enumerate([header, *rows], 1)))

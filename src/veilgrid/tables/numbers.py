@@ -14,7 +14,7 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from veilgrid.tables._numerals import Numeral, is_canonical, parse_numeral
+from veilgrid.tables._numerals import CANONICAL, Numeral, parse_numeral
 from veilgrid.tables.diagnostics import Diagnostics, quote_text
 from veilgrid.tables.units import Unit, conversion_factor
 
@@ -71,10 +71,11 @@ class NumberRange:
     advice: str = ""
     includes_low: bool = True
 
-    def problem(self, value: float, text: str) -> str:
+    def problem(self, value: float, text: str = "") -> str:
         """Return why a value, which is written as ``text``, is invalid; empty if it is valid."""
         if self.low <= value <= self.high and (self.includes_low or value > self.low):
             return ""
+        text = text or f"{value:g}"
         if self.high < math.inf:
             return f"is {text}, must be in {self.low:g} … {self.high:g}"
         return f"is {text}, must be {'>=' if self.includes_low else '>'} {self.low:g}"
@@ -103,7 +104,7 @@ class Numbers:
 
 
 class NumericColumn:
-    """The distinct cells of a column of numbers.
+    """The cells of a column of numbers. Each distinct one is parsed once.
 
     Attributes
     ----------
@@ -122,19 +123,19 @@ class NumericColumn:
     def __init__(
         self,
         name: str,
-        texts: Collection[str],
+        cells: Sequence[str],
         unit: Unit | None = None,
         target_unit: Unit | None = None,
         hours: float = 0.0,
     ) -> None:
         self.name = name
-        self.texts = texts
+        self.cells = cells
         self.unit = unit
         self.hours = hours
         self.canonical: list[str] = []
         self.numerals: dict[str, Numeral] = {}
-        for text in texts:
-            if is_canonical(text):
+        for text in dict.fromkeys(cells):
+            if CANONICAL.fullmatch(text):
                 self.canonical.append(text)
             elif numeral := parse_numeral(text):
                 self.numerals[text] = numeral
@@ -197,11 +198,11 @@ class NumericColumn:
             return self._factor(self.unit) if conversion_factor(unit, money) == 1 else None
         return conversion_factor(unit, self.target_unit, self.hours)
 
-    def numbers(self, cells: Sequence[str]) -> Numbers:
+    def numbers(self) -> Numbers:
         """Return the numbers of the column's cells, once it has been normalised."""
-        table = dict.fromkeys(self.texts, math.nan)
+        table = dict.fromkeys(self.cells, math.nan)
         problems = {}
-        for text in self.texts:
+        for text in table:
             value, problem = parse_number(self.replacements.get(text, text))
             if not problem:
                 table[text] = value
@@ -209,7 +210,7 @@ class NumericColumn:
                 problems[text] = problem
         is_energy = any(unit and "energy" in unit.kind for unit in (self.unit, *self.cell_units))
         cell_unit = next(iter(self.cell_units), None)
-        return Numbers(_look_up(table, cells), problems, cell_unit, is_energy)
+        return Numbers(_look_up(table, self.cells), problems, cell_unit, is_energy)
 
 
 def normalise_numbers(
@@ -248,24 +249,6 @@ def _multiply(text: str, scale: Decimal) -> str:
     return format((value * scale).normalize(), "f")
 
 
-def convert_columns(
-    file: str,
-    columns: Sequence[tuple[str, Sequence[str], Unit | None]],
-    separator: str,
-    target: tuple[Unit | None, float],
-    diagnostics: Diagnostics,
-) -> list[Numbers]:
-    """Parse columns, each with its header and unit, and convert them in decimal arithmetic.
-
-    ``target`` is the unit of the result, and the hours over which an energy becomes a power.
-    """
-    parsed = [
-        NumericColumn(name, dict.fromkeys(cells), unit, *target) for name, cells, unit in columns
-    ]
-    normalise_numbers(file, parsed, separator, diagnostics)
-    return [column.numbers(cells) for column, (_, cells, _) in zip(parsed, columns, strict=True)]
-
-
 def parse_columns(
     file: str, columns: Sequence[Sequence[str]], separator: str, diagnostics: Diagnostics
 ) -> list[Numbers]:
@@ -276,7 +259,7 @@ def parse_columns(
             {text: float(text.replace(",", ".") or "nan") for text in own} for own in distinct
         ]
         return [Numbers(_look_up(*pair)) for pair in zip(tables, columns, strict=True)]
-    parsed = [NumericColumn(str(number), texts) for number, texts in enumerate(distinct)]
+    parsed = [NumericColumn(str(number), cells) for number, cells in enumerate(columns)]
     normalise_numbers(file, parsed, separator, Diagnostics())
     for column in parsed:
         for text, numeral in column.numerals.items():
@@ -284,7 +267,7 @@ def parse_columns(
             if is_ambiguous and abs(value := parse_number(column.replacements[text])[0]) >= 1000:
                 diagnostics.add_warning(file, f"{text!r} is read as {value:g}")
                 break
-    return [column.numbers(cells) for column, cells in zip(parsed, columns, strict=True)]
+    return [column.numbers() for column in parsed]
 
 
 def _are_plain(lines: str) -> bool:

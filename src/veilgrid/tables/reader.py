@@ -2,9 +2,10 @@
 
 Bytes become text (:mod:`encoding`) and cells (:mod:`cells`), or the sheets of a workbook
 (:mod:`workbook`). The header is located and its columns are matched to known names
-(:mod:`_columns`). Numbers are converted to a decimal point and the unit of their column
+(:mod:`columns`). Numbers are converted to a decimal point and the unit of their column
 (:mod:`numbers`). Unambiguous input is read, with a warning where it was interpreted; ambiguous
-input is rejected. Errors are collected in :class:`Diagnostics` and never raised.
+input is rejected. An error that leaves no table is raised, and errors in rows are collected in
+:class:`Diagnostics`. :func:`read_table` collects both.
 """
 
 import csv
@@ -19,7 +20,6 @@ import numpy as np
 from numpy.typing import NDArray
 
 from veilgrid.errors import IgnoredColumn
-from veilgrid.tables._columns import HeaderMatcher, TableSchema
 from veilgrid.tables.cells import (
     COLUMN_COUNT_MAX,
     SPREADSHEET_ERROR,
@@ -29,43 +29,19 @@ from veilgrid.tables.cells import (
     escape_formula,
     parse_sheet,
 )
+from veilgrid.tables.columns import HeaderMatcher, TableSchema
 from veilgrid.tables.diagnostics import (
     Diagnostics,
-    format_more_rows,
-    format_names,
-    merge_repeated_findings,
+    collecting,
+    input_error,
     quote_text,
     suggest_name,
 )
 from veilgrid.tables.encoding import decode_text, fold_name, to_keyword
 from veilgrid.tables.json_rows import is_json, parse_json_sheet
-from veilgrid.tables.numbers import NumericColumn, normalise_numbers, parse_number, parse_quantity
+from veilgrid.tables.numbers import NumericColumn, normalise_numbers, parse_number
 from veilgrid.tables.units import Unit, is_kilo, rewrite_in_kilo, stem_and_unit
 from veilgrid.tables.workbook import is_workbook, read_sheets
-
-__all__ = [
-    "TOTALS_LABEL",
-    "Diagnostics",
-    "HeaderMatcher",
-    "Row",
-    "Table",
-    "TableSchema",
-    "check_rows_above_header",
-    "check_unknown_columns",
-    "csv_text",
-    "format_more_rows",
-    "format_names",
-    "format_number",
-    "merge_repeated_findings",
-    "parse_number",
-    "parse_quantity",
-    "parse_table",
-    "quote_text",
-    "read_sheet",
-    "read_table",
-    "suggest_name",
-    "without_comments",
-]
 
 TOTALS_LABEL = re.compile(
     r"((grand|sub)?[ -]?totals?|sum|(gesamt|zwischen)?summe|gesamt|somme|totale|suma|average|mean|"
@@ -168,8 +144,11 @@ def read_table(
     else:
         schema = TableSchema(required=required, optional=optional)
     matcher = HeaderMatcher(schema)
-    sheet = read_sheet(file, data, matcher, diagnostics)
-    return None if sheet is None else parse_table(file, sheet, matcher, diagnostics, track=track)
+    table = None
+    with collecting(diagnostics):
+        sheet = read_sheet(file, data, matcher, diagnostics)
+        table = parse_table(file, sheet, matcher, diagnostics, track=track)
+    return table
 
 
 def parse_table(
@@ -179,34 +158,31 @@ def parse_table(
     diagnostics: Diagnostics,
     *,
     track: Callable[[Sequence[NumberedRow]], Iterable[NumberedRow]] = iter,
-) -> Table | None:
-    """Interpret the cells of a sheet; ``None`` if its header is not usable."""
+) -> Table:
+    """Interpret the cells of a sheet, or raise an `InputError` if its header is not usable."""
     schema = matcher.schema
     header_position = matcher.find_header_row(sheet.rows)[0]
     line, header = sheet.rows[header_position]
     check_rows_above_header(file, sheet.rows[: header_position + 1], diagnostics)
     if len(header) > COLUMN_COUNT_MAX:
         problem = f"has {len(header)} columns, at most {COLUMN_COUNT_MAX}"
-        diagnostics.add_error(f"{file} row {line}", problem)
-        return None
+        raise input_error(f"{file} row {line}", problem)
     body = sheet.rows[header_position + 1 :]
     units = matcher.units_below(header, body[0][1]) if body else []
     if units:
         diagnostics.add_warning(f"{file} row {body[0][0]}", "is read as the units of the columns")
         del body[0]
     columns = matcher.identify_columns(f"{file} row {line}", header, units, body, diagnostics)
-    if columns is None:
-        return None
     known = [column for column in columns if column.is_known]
     texts = {column.position: column.name for column in known if schema.is_text(column.name)}
     width = 1 + max((column.position for column in columns), default=0)
-    data = without_comments(file, header, body, diagnostics, track)
-    rows = list(_well_formed(file, width, texts, data, diagnostics))
+    data = list(without_comments(file, header, body, diagnostics))
+    rows = list(_well_formed(file, width, texts, track(data), diagnostics))
     lookup: dict[str, tuple[int, dict[str, str]]] = {c.name: (c.position, {}) for c in columns}
     numeric: dict[str, NumericColumn] = {}
     for column in known:
         name = column.name
-        distinct = dict.fromkeys(cells[column.position] for _, cells in rows)
+        distinct = list(dict.fromkeys(cells[column.position] for _, cells in rows))
         if schema.is_keyword(name):
             lookup[name] = column.position, {text: to_keyword(text) for text in distinct}
         elif column.position not in texts:
@@ -239,31 +215,24 @@ def read_sheet(
     diagnostics: Diagnostics,
     *,
     allows_json: bool = False,
-) -> Sheet | None:
+) -> Sheet:
     """Return the cells of a file or, for a workbook, of the sheet that matches the schema."""
     if isinstance(data, Sheet):
         return data
-    content = decompress(file, data, diagnostics)
-    if content is None:
-        return None
+    content = decompress(file, data)
     if not is_workbook(content):
         text = decode_text(file, content, diagnostics)
-        if text is None:
-            return None
         if allows_json and is_json(text):
             return parse_json_sheet(file, text, diagnostics)
-        return parse_sheet(file, text, matcher.find_header_row, diagnostics)
-    sheets = read_sheets(file, content, diagnostics)
+        return parse_sheet(file, text, matcher.find_header_row)
+    sheets = read_sheets(file, content)
     scores = [matcher.find_header_row(sheet.rows)[1] for sheet in sheets]
     best = [sheet for sheet, score in zip(sheets, scores, strict=True) if score == max(scores)]
-    if not best:
-        return None
     if len(best) > 1 and any(max(scores)):
         sheet_names = " and ".join(sheet.name for sheet in best)
-        diagnostics.add_error(
+        raise input_error(
             file, f"has a matching table in each of the sheets {sheet_names}", "keep one of them"
         )
-        return None
     if len(sheets) > 1:
         diagnostics.add_warning(file, f"is read from sheet {best[0].name}; others are not")
     return best[0]
@@ -289,18 +258,14 @@ def check_rows_above_header(
 
 
 def without_comments(
-    file: str,
-    header: Sequence[str],
-    body: Sequence[NumberedRow],
-    diagnostics: Diagnostics,
-    track: Callable[[Sequence[NumberedRow]], Iterable[NumberedRow]] = iter,
+    file: str, header: Sequence[str], body: Sequence[NumberedRow], diagnostics: Diagnostics
 ) -> Iterator[NumberedRow]:
     """Leave out comments, code fences and repetitions of the header.
 
     Rows that begin with ``#`` are comments, unless all rows begin that way.
     """
     has_comments = any(not cells[0].startswith("#") for _, cells in body)
-    for line, cells in track(body):
+    for line, cells in body:
         first = cells[0]
         if first.startswith("#") and has_comments and not SPREADSHEET_ERROR.fullmatch(first):
             if any(cells[1:]) and not re.match("#+ ", first):

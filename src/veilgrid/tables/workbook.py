@@ -17,7 +17,7 @@ from veilgrid.tables.cells import (
     NumberedRow,
     Sheet,
 )
-from veilgrid.tables.diagnostics import Diagnostics
+from veilgrid.tables.diagnostics import format_names, input_error
 from veilgrid.tables.encoding import SAVE_AS_CSV_ADVICE
 
 _READ_ERRORS = (
@@ -36,14 +36,12 @@ def is_legacy_workbook(data: bytes) -> bool:
     return data.startswith(b"\xd0\xcf\x11\xe0")
 
 
-def read_sheets(file: str, data: bytes, diagnostics: Diagnostics) -> list[Sheet]:
-    """Read the sheets of a workbook that are neither hidden nor empty."""
+def read_sheets(file: str, data: bytes) -> list[Sheet]:
+    """Read the sheets of a workbook that are neither hidden nor empty, or raise an `InputError`."""
     from python_calamine import CalamineError, CalamineWorkbook, SheetVisibleEnum
 
     try:
-        details = {} if is_legacy_workbook(data) else _inspect(file, data, diagnostics)
-        if details is None:
-            return []
+        details = {} if is_legacy_workbook(data) else _inspect(file, data)
         workbook = CalamineWorkbook.from_filelike(io.BytesIO(data))
         sheets = []
         for entry in workbook.sheets_metadata:
@@ -55,23 +53,22 @@ def read_sheets(file: str, data: bytes, diagnostics: Diagnostics) -> list[Sheet]
                 rows = _rows(cells, first_column, details.get(entry.name, SheetDetails()))
                 sheets.append(Sheet(entry.name, "", rows))
     except (CalamineError, *_READ_ERRORS):
-        kind = "a zip archive" if is_workbook(data) else "damaged or has a password"
-        problem = (
-            f"is {kind}, {'but' if is_workbook(data) else 'and so is'} not a readable workbook"
-        )
-        diagnostics.add_error(file, problem, SAVE_AS_CSV_ADVICE)
-        return []
+        kind = "a zip archive, but" if is_workbook(data) else "damaged or has a password, and so is"
+        raise input_error(file, f"is {kind} not a readable workbook", SAVE_AS_CSV_ADVICE) from None
     if not any(sheet.rows for sheet in sheets):
-        diagnostics.add_error(file, "is empty")
+        raise input_error(file, "is empty")
     return [sheet for sheet in sheets if sheet.rows]
 
 
-def _inspect(file: str, data: bytes, diagnostics: Diagnostics) -> dict[str, SheetDetails] | None:
+def _inspect(file: str, data: bytes) -> dict[str, SheetDetails]:
     """Scan the sheets, and reject a workbook that would exhaust the memory when it is loaded."""
     with zipfile.ZipFile(io.BytesIO(data)) as archive:
+        if not {"[Content_Types].xml", "xl/workbook.xml", "content.xml"} & {*archive.namelist()}:
+            problem = f"is a zip archive of {format_names(archive.namelist())}"
+            advice = "unpack it; XML is not supported" if ".xml" in problem else "unpack it"
+            raise input_error(file, problem, advice)
         if sum(member.file_size for member in archive.infolist()) > UNPACKED_MAX:
-            diagnostics.add_error(file, TOO_LARGE, "keep only the sheets and rows that are needed")
-            return None
+            raise input_error(file, TOO_LARGE, "keep only the sheets and rows that are needed")
         for member in archive.infolist():  # The checksum exposes a wrong size in the directory.
             with archive.open(member) as stream:
                 while stream.read(CHUNK_BYTES):
@@ -79,10 +76,9 @@ def _inspect(file: str, data: bytes, diagnostics: Diagnostics) -> dict[str, Shee
         details = scan_workbook(archive)
     if sum(sheet.height * sheet.width for sheet in details.values()) > CELLS_MAX:
         problem = f"has sheets that span more than {CELLS_MAX:,} cells"
-        diagnostics.add_error(
+        raise input_error(
             file, problem, f"delete stray cells far from the table, or {SAVE_AS_CSV_ADVICE}"
         )
-        return None
     return details
 
 

@@ -11,7 +11,7 @@ from veilgrid.billing.archive import ClosedBill
 from veilgrid.community.log.records import Join, is_run_by_operator
 from veilgrid.community.log.view import LogState
 from veilgrid.community.settings import Settings
-from veilgrid.tables.reader import Diagnostics
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.web.host import HostFiles
 
 State = Literal["active", "offline", "hosted", "pending", "coming", "leaving"]

@@ -10,12 +10,12 @@ from typing import Final
 
 from veilgrid.admin.members.values import public_files
 from veilgrid.community.log.records import Charter
+from veilgrid.diagnostics import suggest_name
 from veilgrid.errors import Finding, InputError
 from veilgrid.home.add_device import with_row
 from veilgrid.home.member_data import needing_attention
 from veilgrid.pki import check_name
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import suggest_name
 
 FLAT_LINE: Final = {"r_ohm": "0", "x_ohm": "0"}
 """The wiring inside a house, which has neither losses nor a rating of its own."""

@@ -16,10 +16,10 @@ from veilgrid.community.deployment_file import (
 from veilgrid.community.log.records import Charter
 from veilgrid.community.log.view import LogState
 from veilgrid.community.rules_upgrade import check_supported
+from veilgrid.diagnostics import Diagnostics, suggest_name
 from veilgrid.errors import Finding, InputError
 from veilgrid.feeds.amounts import read_amounts
 from veilgrid.grid.horizon import Horizon
-from veilgrid.tables.reader import Diagnostics, suggest_name
 
 T = TypeVar("T", bound=msgspec.Struct)
 

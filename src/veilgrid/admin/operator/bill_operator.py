@@ -40,10 +40,10 @@ from veilgrid.community.log.records import is_run_by_operator
 from veilgrid.community.process import Context
 from veilgrid.community.settings import parties_needed
 from veilgrid.community.state import BILLING_STATUS, BILLS_COLLECTED, PERIOD_RECORDS, StateError
+from veilgrid.diagnostics import Diagnostics, format_names
 from veilgrid.errors import InputError, VeilgridError
 from veilgrid.i18n.notices import Notice, make_notice
 from veilgrid.machine import Effect
-from veilgrid.tables.reader import Diagnostics, format_names
 
 _log = logging.getLogger("veilgrid.node")
 

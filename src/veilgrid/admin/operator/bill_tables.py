@@ -10,11 +10,11 @@ from veilgrid.billing.inputs.meters import SUBSTATION
 from veilgrid.billing.statements import Address, Bill
 from veilgrid.billing.totals import MICRO, Reconciliation
 from veilgrid.community.settings import Settings
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.meters.model import MeterOptions
 from veilgrid.scenario.meters.reader import read_meters
-from veilgrid.tables.reader import Diagnostics
 
 _INPUTS_FOLDER: Final = "inputs"
 _SUBSTATION_MAX_KW: Final = 100_000.0

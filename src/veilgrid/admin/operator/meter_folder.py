@@ -5,10 +5,10 @@ from collections.abc import Collection, Mapping
 import numpy as np
 
 from veilgrid.community.directory import Directory
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.feeds.meter_files import MeterFiles
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
-from veilgrid.tables.reader import Diagnostics
 
 
 class MeterFolder:

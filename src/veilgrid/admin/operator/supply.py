@@ -29,9 +29,9 @@ from veilgrid.community.billing.slots import exposed_members
 from veilgrid.community.billing.supplied import energies_kwh, estimate_mask, gap_mask
 from veilgrid.community.deployment_file import METER_FILES_FOLDER
 from veilgrid.community.directory import is_run_by_operator
+from veilgrid.diagnostics import Diagnostics, format_names
 from veilgrid.errors import Finding, InputError
 from veilgrid.feeds.meter_files import FileReadings, MeterFiles, UnusedReadings
-from veilgrid.tables.reader import Diagnostics, format_names
 
 _COVERAGE_MIN: Final = 0.9
 """The files replace a member's own readings once they cover this fraction of its membership."""

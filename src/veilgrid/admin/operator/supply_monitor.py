@@ -9,9 +9,9 @@ from veilgrid.community.billing.periods import Period
 from veilgrid.community.log.approvals import is_vouched_for
 from veilgrid.community.process import Context
 from veilgrid.community.state import SUPPLIED_READINGS
+from veilgrid.diagnostics import format_names
 from veilgrid.errors import InputError
 from veilgrid.feeds.meter_files import MeterFiles
-from veilgrid.tables.reader import format_names
 
 _log = logging.getLogger("veilgrid.node")
 

@@ -20,8 +20,10 @@ from veilgrid.analytics.inputs.table import (
     raise_errors,
     read_name,
 )
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import Finding
-from veilgrid.tables.reader import Diagnostics, Table, TableSchema
+from veilgrid.tables.columns import TableSchema
+from veilgrid.tables.reader import Table
 
 FLEET_COLUMNS: Final = ("device", "capacity_kw", "failure_probability")
 SHOCK_COLUMNS: Final = ("scenario", "probability")

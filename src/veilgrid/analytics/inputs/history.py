@@ -13,15 +13,11 @@ from veilgrid.analytics.aggregate.tuning import RoundLabels
 from veilgrid.analytics.inputs.readings import READING_COLUMNS
 from veilgrid.analytics.inputs.table import TableInput, is_missing, parse_table, raise_errors
 from veilgrid.analytics.reputation.weights import TIERS
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import Finding, InputError
-from veilgrid.tables.reader import (
-    Diagnostics,
-    Row,
-    Table,
-    TableSchema,
-    check_unknown_columns,
-    parse_number,
-)
+from veilgrid.tables.columns import TableSchema
+from veilgrid.tables.numbers import parse_number
+from veilgrid.tables.reader import Row, Table, check_unknown_columns
 
 _COLUMNS: Final = ("round", "source", "value", "tier", "lower", "upper")
 _EVENT_COLUMNS: Final = ("round", "source", "truth")

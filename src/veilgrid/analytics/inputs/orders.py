@@ -18,15 +18,11 @@ from veilgrid.analytics.inputs.table import (
 from veilgrid.analytics.market.order_book import OrderBook
 from veilgrid.analytics.market.orders import Orders
 from veilgrid.analytics.market.screening_rules import WEIGHT_SCALE
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import Finding
-from veilgrid.tables.reader import (
-    Diagnostics,
-    Row,
-    Table,
-    TableSchema,
-    check_unknown_columns,
-    quote_text,
-)
+from veilgrid.tables.columns import TableSchema
+from veilgrid.tables.diagnostics import quote_text
+from veilgrid.tables.reader import Row, Table, check_unknown_columns
 from veilgrid.tables.units import unit_symbol
 
 COLUMNS: Final = ("participant", "side", "price", "quantity")

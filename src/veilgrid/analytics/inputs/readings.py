@@ -21,16 +21,11 @@ from veilgrid.analytics.inputs.table import (
     raise_errors,
 )
 from veilgrid.analytics.reputation.weights import TIERS
+from veilgrid.diagnostics import Diagnostics, suggest_name
 from veilgrid.errors import Finding, InputError
-from veilgrid.tables.reader import (
-    Diagnostics,
-    Row,
-    Table,
-    TableSchema,
-    check_unknown_columns,
-    quote_text,
-    suggest_name,
-)
+from veilgrid.tables.columns import TableSchema
+from veilgrid.tables.diagnostics import quote_text
+from veilgrid.tables.reader import Row, Table, check_unknown_columns
 from veilgrid.tables.units import unit_symbol
 
 COLUMNS: Final = ("source", "value", "tier", "lower", "upper")

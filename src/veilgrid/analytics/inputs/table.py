@@ -6,17 +6,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import Finding, InputError
 from veilgrid.mpc.inputs.batch import ProgressCallback, no_progress
-from veilgrid.tables.reader import (
-    Diagnostics,
-    Row,
-    Table,
-    TableSchema,
-    merge_repeated_findings,
-    parse_number,
-    read_table,
-)
+from veilgrid.tables.columns import TableSchema
+from veilgrid.tables.diagnostics import merge_repeated_findings
+from veilgrid.tables.numbers import parse_number
+from veilgrid.tables.reader import Row, Table, read_table
 
 if TYPE_CHECKING:
     import pandas as pd

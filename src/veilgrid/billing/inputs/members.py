@@ -10,22 +10,16 @@ from veilgrid.billing.member_table import Contracts, MemberRow, MemberTable, con
 from veilgrid.billing.readings import raise_errors
 from veilgrid.billing.sharing import SharingKey
 from veilgrid.billing.terms import Assignment
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.timestamps import parse_time
+from veilgrid.tables.columns import TableSchema
+from veilgrid.tables.diagnostics import merge_repeated_findings
 from veilgrid.tables.encoding import fold_name
-from veilgrid.tables.reader import (
-    Diagnostics,
-    Row,
-    Table,
-    TableSchema,
-    check_unknown_columns,
-    merge_repeated_findings,
-    parse_number,
-    parse_quantity,
-    read_table,
-)
+from veilgrid.tables.numbers import parse_number, parse_quantity
+from veilgrid.tables.reader import Row, Table, check_unknown_columns, read_table
 from veilgrid.tables.units import stem_and_unit
 
 _BASIC_NAMES: Final = {

@@ -12,12 +12,12 @@ from veilgrid.billing.readings import raise_errors
 from veilgrid.billing.statements import Bill
 from veilgrid.billing.terms import BillingTerms, Connection
 from veilgrid.billing.totals import MeterSeries, fill_gaps
+from veilgrid.diagnostics import Diagnostics, format_names, suggest_name
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
 from veilgrid.scenario.meters.model import Meter, MeterData, MeterOptions
 from veilgrid.scenario.meters.reader import read_meters
 from veilgrid.scenario.meters.settings import advise
-from veilgrid.tables.reader import Diagnostics, format_names, suggest_name
 
 SUBSTATION: Final = "substation"
 MISSING_OPTION: Final = "--confirm-missing"

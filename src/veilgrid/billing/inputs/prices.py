@@ -17,13 +17,13 @@ from veilgrid.billing.terms_input import (
     parse_community_price,
     price_rule_of,
 )
+from veilgrid.diagnostics import Diagnostics, format_names
 from veilgrid.errors import Finding
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.meters.model import MeterData
 from veilgrid.scenario.tariff.formula import warn_of_high_price
 from veilgrid.scenario.tariff.options import TariffOptions
 from veilgrid.scenario.tariff.table import BareMarketPrice
-from veilgrid.tables.reader import Diagnostics, format_names
 
 _DATED: Final = {
     "price": ("--community-price", "community_price", "community_prices"),

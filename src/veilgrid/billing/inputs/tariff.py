@@ -13,6 +13,7 @@ from veilgrid.billing.inputs.rate_columns import RATE_NAMES, find_columns, read_
 from veilgrid.billing.readings import raise_errors
 from veilgrid.billing.terms import PRICE_DECIMALS
 from veilgrid.billing.terms_input import PRICE_MAX, price_max
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import Finding, InputError, RowsOutsideHorizon
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
@@ -23,7 +24,7 @@ from veilgrid.scenario.sources.options import TARIFF_FILE, SourceOptions
 from veilgrid.scenario.sources.table import Request
 from veilgrid.scenario.tariff.options import name_options
 from veilgrid.scenario.tariff.table import TariffFile, fixed_prices, open_tariff
-from veilgrid.tables.reader import Diagnostics, Table
+from veilgrid.tables.reader import Table
 from veilgrid.tables.units import stem_and_unit
 
 _GRID_ROLES: Final = ("buy", "sell")

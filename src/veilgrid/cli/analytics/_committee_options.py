@@ -29,8 +29,9 @@ from veilgrid.committee.definition import (
     SingleQueryFile,
     SourceEntry,
 )
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import Finding, InputError
-from veilgrid.tables.reader import Diagnostics, TableSchema
+from veilgrid.tables.columns import TableSchema
 
 _KEYS_BY_OPTION: Final = {
     "every": "every_s",

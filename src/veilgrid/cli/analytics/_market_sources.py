@@ -16,8 +16,9 @@ from veilgrid.analytics.inputs.table import (
 from veilgrid.cli.warnings import print_warnings
 from veilgrid.committee.definition import SourceEntry
 from veilgrid.committee.kinds.market_network import encode_network
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.scenario.folders import open_scenario
-from veilgrid.tables.reader import Diagnostics, TableSchema
+from veilgrid.tables.columns import TableSchema
 
 _COLUMN_BY_OPTION: Final = {"network": "bus", "screen": "capability"}
 

@@ -16,9 +16,9 @@ from veilgrid.billing.statements import STATEMENT_FORMAT, Statement
 from veilgrid.billing.verification import verify_statement
 from veilgrid.cli.billing.questions import with_answers
 from veilgrid.cli.warnings import print_warnings
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import Finding, InputError
 from veilgrid.scenario.meters.model import MeterOptions
-from veilgrid.tables.reader import Diagnostics
 
 
 def check_statement(

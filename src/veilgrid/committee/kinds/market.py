@@ -11,9 +11,9 @@ from veilgrid.analytics.market.screening_rules import PARAMETERS, ScreeningRules
 from veilgrid.committee.definition import SingleQueryFile
 from veilgrid.committee.kinds.kind import QueryKind
 from veilgrid.committee.kinds.market_network import SharedNetworkCheck, decode_network
+from veilgrid.diagnostics import format_names
 from veilgrid.errors import Finding, InputError
 from veilgrid.mpc.session.messages import CommitteeTerms
-from veilgrid.tables.reader import format_names
 
 SERVICE_RULES: Final = ScreeningRules(size_share=0.0, size_multiple=10.0)
 """The service's defaults.

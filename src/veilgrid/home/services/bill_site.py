@@ -18,13 +18,13 @@ from veilgrid.community.billing.bills import READINGS_SUFFIX, BillStore, Collect
 from veilgrid.community.billing.slots import SlotState
 from veilgrid.community.billing.supplied import energies_kwh, supplied_series
 from veilgrid.community.process import Context
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import Finding
 from veilgrid.home.services.site_readings import (
     bare_claims,
     load_local_readings,
     read_own_meters,
 )
-from veilgrid.tables.reader import Diagnostics
 
 _DEVIATION_MAX: Final = 0.05
 """A member is warned if the supplied readings differ from its own by this part of their energy."""

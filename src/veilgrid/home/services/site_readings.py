@@ -16,6 +16,7 @@ from veilgrid.community.billing.bill_messages import BillJob
 from veilgrid.community.billing.periods import day_horizons, interval_at
 from veilgrid.community.billing.supplied import fill_directions
 from veilgrid.community.settings import Settings
+from veilgrid.diagnostics import Diagnostics
 from veilgrid.errors import Finding, InputError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.home.meters import MeterHistory
@@ -24,7 +25,6 @@ from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.for_date import is_readings_file
 from veilgrid.scenario.meters.model import Meter, MeterOptions, Quality
 from veilgrid.scenario.meters.reader import read_meters
-from veilgrid.tables.reader import Diagnostics
 
 _COVERAGE_MIN: Final = 0.9
 """Live readings must cover this fraction of an interval for it to be billed from them."""

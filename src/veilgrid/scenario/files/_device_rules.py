@@ -20,12 +20,8 @@ from veilgrid.grid.site_rules import (
 from veilgrid.grid.windows import MINUTES_PER_DAY, Window, windows_in
 from veilgrid.scenario.files._entries import Entry
 from veilgrid.scenario.partial import PartialScenario
-from veilgrid.scenario.timestamps import parse_time
-from veilgrid.tables.reader import (
-    format_names,
-    quote_text,
-    suggest_name,
-)
+from veilgrid.scenario.timestamps import is_time_of_day
+from veilgrid.tables.diagnostics import format_names, quote_text, suggest_name
 
 COP_FILE: Final = "cop.csv"
 
@@ -39,7 +35,8 @@ def resolve_daily_window(entry: Entry, values: dict[str, Any], draft: PartialSce
         return
     if horizon is None or start is None or end is None or "window_daily" in values:
         return
-    if all(_is_time_of_day(entry[column], horizon) for column in ("window_start", "window_end")):
+    texts = entry["window_start"], entry["window_end"]
+    if all(":" in text and is_time_of_day(text) for text in texts):
         if end <= start:
             end = values["window_end"] = horizon.days_later(end, 1)
         if windows_in(horizon, start, end, is_daily=True) != (Window(start, end),):
@@ -49,12 +46,6 @@ def resolve_daily_window(entry: Entry, values: dict[str, Any], draft: PartialSce
         advice = "times without a date, such as 17:00, or window_daily = 1 repeat it every day"
         if not draft.is_recording:
             entry.warn("window_start", problem, advice)
-
-
-def _is_time_of_day(text: str, horizon: Horizon) -> bool:
-    """Return whether a cell is a time of day without a date."""
-    today, tomorrow = (horizon.local_time(horizon.days_later(0, day)).date() for day in (0, 1))
-    return ":" in text and parse_time(text, today)[0] != parse_time(text, tomorrow)[0]
 
 
 def convert_bidirectional_charger(entry: Entry, values: dict[str, Any]) -> None:

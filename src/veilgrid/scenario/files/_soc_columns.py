@@ -9,8 +9,9 @@ import re
 from typing import Any, Final, NamedTuple
 
 from veilgrid.scenario.files._entries import Entry
-from veilgrid.tables.numbers import NumberRange
-from veilgrid.tables.reader import Diagnostics, Table, parse_number
+from veilgrid.tables.diagnostics import Diagnostics
+from veilgrid.tables.numbers import NumberRange, parse_number
+from veilgrid.tables.reader import Table
 
 COLUMN_KEYWORDS: Final = {
     "energy_min_mwh": ("min", "minimum", "reserve", "floor", "backup", "least"),

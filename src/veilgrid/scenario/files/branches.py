@@ -13,13 +13,9 @@ from veilgrid.scenario.files._entries import BusNames, Entry, format_columns
 from veilgrid.scenario.files.line_types import LINE_TYPES, TRANSFORMER_TYPES, TYPE_SPELLINGS
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.tables.aliases import normalise_spellings
+from veilgrid.tables.diagnostics import Diagnostics, suggest_name
 from veilgrid.tables.numbers import NumberRange
-from veilgrid.tables.reader import (
-    Diagnostics,
-    Table,
-    check_unknown_columns,
-    suggest_name,
-)
+from veilgrid.tables.reader import Table, check_unknown_columns
 
 _ENDS = ("from_bus", "to_bus")
 _FIELDS = {

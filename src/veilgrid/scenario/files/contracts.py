@@ -19,11 +19,9 @@ from veilgrid.scenario.files._entries import BusNames, Entry, format_columns, fo
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.plausibility import MAJOR_CURRENCIES, POWER_PER_KV
 from veilgrid.tables.aliases import normalise_spellings
+from veilgrid.tables.diagnostics import format_names
 from veilgrid.tables.numbers import NumberRange
-from veilgrid.tables.reader import (
-    check_unknown_columns,
-    format_names,
-)
+from veilgrid.tables.reader import check_unknown_columns
 
 FILE = "contracts.csv"
 _STANDARD_PRICES = ("buy", "sell", "import_fee", "export_fee")
@@ -94,7 +92,7 @@ def _read_series(draft: PartialScenario, file: str, field: str, terms: _Terms) -
     if field in PRICES:
         unit, check, other_file = f"{draft.settings.get('currency', 'EUR')}/MWh", None, FILE
     else:
-        unit, check, other_file = "MW", _limit_problem, "export_max_mw.csv"
+        unit, check, other_file = "MW", NumberRange().problem, "export_max_mw.csv"
     table = draft.read_time_series(file, list(buses), unit, check=check)
     if table is None:
         return
@@ -105,10 +103,6 @@ def _read_series(draft: PartialScenario, file: str, field: str, terms: _Terms) -
             problem = f"{field} of bus {bus} is in {other_file} too"
             draft.diagnostics.add_error(series.location(), problem, "leave one of the two empty")
         terms[bus][field] = series.values
-
-
-def _limit_problem(limit: float) -> str:
-    return "must be >= 0" if limit < 0.0 else ""
 
 
 def _read_envelope(draft: PartialScenario, terms: _Terms) -> None:

@@ -27,13 +27,9 @@ from veilgrid.scenario.files._soc_columns import find_soc_columns
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.timestamps import interval_at
 from veilgrid.tables.aliases import DEVICE_SYNONYMS, normalise_spellings
-from veilgrid.tables.reader import (
-    Row,
-    Table,
-    check_unknown_columns,
-    parse_number,
-    quote_text,
-)
+from veilgrid.tables.diagnostics import quote_text
+from veilgrid.tables.numbers import parse_number
+from veilgrid.tables.reader import Row, Table, check_unknown_columns
 from veilgrid.tables.units import rewrite_in_kilo
 
 DEVICE_COLUMNS = (
@@ -218,6 +214,7 @@ def build_devices(draft: PartialScenario) -> list[Device]:
     if table is None or horizon is None:
         return []
     cops = read_cops(draft)
+    series_by_file = {file: own.values() for file, own in draft.tables.items()}
     entries = {
         row.cells["device"]: Entry(table, row, draft.diagnostics) for row, _ in draft.devices
     }
@@ -230,7 +227,7 @@ def build_devices(draft: PartialScenario) -> list[Device]:
         series = SERIES_OF_KIND.get(kind)
         if series is not None:
             zeros = np.zeros(horizon.interval_count)
-            arguments[series] = draft.series.get(series, {}).get(name, zeros)
+            arguments[series] = series_by_file.get(f"{series}.csv", {}).get(name, zeros)
         device: Device = DEVICE_KINDS[kind](name=name, bus=BusId(row.cells["bus"]), **arguments)
         errors = list(device.validate(horizon))
         if not errors and not draft.is_best_effort:

@@ -8,7 +8,6 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from veilgrid.errors import InputError
 from veilgrid.grid.network import Floats
 from veilgrid.grid.scenario_data import ScenarioData
 from veilgrid.scenario.files._entries import format_series
@@ -19,7 +18,8 @@ from veilgrid.scenario.sources.reader import SeriesTable, is_auxiliary
 from veilgrid.scenario.sources.table import Request
 from veilgrid.scenario.tariff.formula import tax_remarks
 from veilgrid.scenario.tariff.table import CalendarPrices, TariffFile, fixed_prices, open_tariff
-from veilgrid.tables.reader import suggest_name
+from veilgrid.tables.diagnostics import collecting, suggest_name
+from veilgrid.tables.numbers import NumberRange
 from veilgrid.tables.units import format_power
 
 
@@ -55,10 +55,6 @@ def read_loads(draft: PartialScenario, file: str) -> Floats | None:
 def _not_negative_load(value: float) -> str:
     problem = "a load is >= 0 and feed-in is a device"
     return "" if value >= 0.0 else f"is {format_power(value)}, {problem}"
-
-
-def _not_negative(value: float) -> str:
-    return "" if value >= 0.0 else f"is {value:g}, must be >= 0"
 
 
 def _check_columns(
@@ -98,7 +94,7 @@ def read_device_series(draft: PartialScenario, file: str) -> None:
             )
             diagnostics.add_error(file, "is missing", advice + draft.download_advice(file))
         return
-    table = draft.read_time_series(file, names, "MW", needed=names, check=_not_negative)
+    table = draft.read_time_series(file, names, "MW", needed=names, check=NumberRange().problem)
     if table is None or draft.devices_table is None:
         return
     for row in draft.devices_table.rows:
@@ -107,7 +103,6 @@ def read_device_series(draft: PartialScenario, file: str) -> None:
             problem = f"device {name} is a {kinds[name]}, which has no {series_name}"
             diagnostics.add_error(location, problem)
     _check_columns(table, file, names, "device", draft)
-    draft.series[series_name] = table.values()
 
 
 def tariff_source(draft: PartialScenario) -> SourceOptions:
@@ -133,15 +128,13 @@ def read_tariff(draft: PartialScenario) -> tuple[Floats, Floats] | None:
         is_recording=draft.is_recording,
     )
     for source, file in draft.sources_of(TARIFF_FILE):
-        try:
+        with collecting(diagnostics):
             tariff = TariffFile(open_tariff(file, source, currency, diagnostics), request)
             if tariff.is_schedule:
                 problem = "is read as a schedule of weekdays or months"
                 diagnostics.warnings.append(CalendarPrices(file.name, problem))
             table = draft.tables[TARIFF_FILE] = tariff.prices()
             return table.series["buy"].values, table.series["sell"].values
-        except InputError as error:
-            diagnostics.errors += error.findings
     return None
 
 

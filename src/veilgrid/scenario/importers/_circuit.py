@@ -20,7 +20,7 @@ from veilgrid.scenario.importers._elements import (
     active_elements,
     all_elements,
 )
-from veilgrid.tables.reader import Diagnostics
+from veilgrid.tables.diagnostics import Diagnostics
 
 BASE_MVA = 1.0
 CURRENT_MAX_KA = 20.0

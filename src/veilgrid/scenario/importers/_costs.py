@@ -7,7 +7,7 @@ import numpy as np
 from veilgrid.scenario.importers._elements import (
     all_elements,
 )
-from veilgrid.tables.reader import Diagnostics, format_names
+from veilgrid.tables.diagnostics import Diagnostics, format_names
 
 LEGACY_PWL_TABLE = "piecewise_linear_cost"
 """The table of piecewise linear costs in pandapower 1.x, which pandapower cannot convert.

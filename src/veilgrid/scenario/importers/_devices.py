@@ -16,7 +16,7 @@ from veilgrid.scenario.importers._elements import (
 )
 from veilgrid.scenario.importers._network import ImportedNetwork
 from veilgrid.scenario.importers._opf import is_dispatched, is_prepared_for_opf, omitted_columns
-from veilgrid.tables.reader import Diagnostics, format_names
+from veilgrid.tables.diagnostics import Diagnostics, format_names
 
 Profiles = Mapping[tuple[str, str], Mapping[int, Floats]]
 """Time series (interval,) by pandapower table and column, and then by element index."""

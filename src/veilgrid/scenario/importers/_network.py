@@ -17,8 +17,8 @@ from veilgrid.scenario.importers._elements import (
     power_results,
 )
 from veilgrid.scenario.topology import loop_nodes, path_from_root
+from veilgrid.tables.diagnostics import Diagnostics, format_names
 from veilgrid.tables.encoding import normalise_text
-from veilgrid.tables.reader import Diagnostics, format_names
 
 UNSUPPORTED = ("dcline", "line_dc", "load_dc", "source_dc", "vsc", "svc", "ssc", "tcsc")
 

@@ -14,7 +14,7 @@ from veilgrid.scenario.importers._elements import (
 )
 from veilgrid.scenario.importers._network import BUS_COLUMNS
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import Diagnostics, format_names
+from veilgrid.tables.diagnostics import Diagnostics, format_names
 
 
 def with_phases(

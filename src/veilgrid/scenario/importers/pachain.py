@@ -12,13 +12,12 @@ from typing import Final
 
 import numpy as np
 
-from veilgrid.errors import Finding, ScenarioError
+from veilgrid.errors import Finding, InputError, ScenarioError
 from veilgrid.grid.devices import Battery, Device, Generator, Photovoltaic, Wind
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Branch, Bus, BusId, Floats, Network
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.diagnostics import Diagnostics
-from veilgrid.tables.reader import parse_number
+from veilgrid.tables.numbers import parse_number
 from veilgrid.tables.workbook import read_sheets
 
 WORKBOOK: Final = "Data.xlsx"
@@ -70,10 +69,10 @@ def from_pachain(files: Mapping[str, bytes]) -> list[Scenario]:
 
 def _read_workbook(data: bytes) -> dict[str, list[_Row]]:
     """Return each sheet's rows by column name; the key ``where`` locates a row for errors."""
-    diagnostics = Diagnostics()
-    sheets = read_sheets(WORKBOOK, data, diagnostics)
-    if diagnostics.errors:
-        raise ScenarioError(diagnostics.errors)
+    try:
+        sheets = read_sheets(WORKBOOK, data)
+    except InputError as error:
+        raise ScenarioError(error.findings) from None
     tables = {}
     for sheet in sheets:
         (_, header), *body = sheet.rows

@@ -23,10 +23,11 @@ from veilgrid.scenario.importers._elements import (
 from veilgrid.scenario.importers._network import ImportedNetwork, import_networks
 from veilgrid.scenario.importers._phases import with_phases
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import Diagnostics
+from veilgrid.tables.diagnostics import Diagnostics
 
 FLAT_PRICES = {"buy": 100.0, "sell": 50.0}
 """The import and export prices in currency/MWh if neither the options nor the net give any."""
+UNDATED_DAY = Horizon(start="2016-01-01T00:00:00+01:00", interval_minutes=60, interval_count=24)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -48,11 +49,7 @@ class ImportOptions:
 
     name: str
     description: str = ""
-    horizon: Horizon = field(
-        default_factory=lambda: Horizon(
-            start="2016-01-01T00:00:00+01:00", interval_minutes=60, interval_count=24
-        )
-    )
+    horizon: Horizon = UNDATED_DAY
     currency: str = "EUR"
     profiles: Profiles = field(default_factory=dict)
     buy: Floats | float | None = None

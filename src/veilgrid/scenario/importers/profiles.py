@@ -6,14 +6,16 @@ from dataclasses import replace
 from datetime import UTC
 from typing import Any, Final
 
-from veilgrid.errors import InputError, ScenarioError
+from veilgrid.errors import ScenarioError
 from veilgrid.grid.horizon import Horizon
 from veilgrid.grid.network import Floats
+from veilgrid.grid.windows import MINUTES_PER_DAY
 from veilgrid.scenario.discovery import InputFile, match_files
 from veilgrid.scenario.importers._devices import Profiles
 from veilgrid.scenario.importers._elements import (
     active_elements,
 )
+from veilgrid.scenario.importers.pandapower import UNDATED_DAY
 from veilgrid.scenario.partial import PartialScenario
 from veilgrid.scenario.series.axis import RowTimes, TimeContext, TimeForm
 from veilgrid.scenario.series.time_columns import NUMBERED_ROW_MINUTES
@@ -21,8 +23,8 @@ from veilgrid.scenario.series.times import moment_of
 from veilgrid.scenario.sources.options import SourceOptions
 from veilgrid.scenario.sources.table import SourceTable
 from veilgrid.scenario.time_axis import read_horizon
-from veilgrid.tables.diagnostics import Diagnostics, suggest_name
-from veilgrid.tables.reader import TableSchema
+from veilgrid.tables.columns import TableSchema
+from veilgrid.tables.diagnostics import Diagnostics, collecting, input_error, suggest_name
 
 FILES: Final = {
     "load_p_mw.csv": ("load", "p_mw", "MW"),
@@ -37,8 +39,6 @@ SINGLE_TABLE_KEY: Final = "profiles"
 
 Such a file holds the active power of both loads and static generators.
 """
-
-MINUTES_PER_DAY: Final = 24 * 60
 
 
 def read_profiles(
@@ -73,7 +73,9 @@ def read_profiles(
     if not tables:
         diagnostics.add_error("profiles", "no table was found", f"one of {', '.join(FILES)}")
         raise ScenarioError(diagnostics.errors)
-    horizon = _horizon(net, tables, time_zone, diagnostics)
+    horizon = None
+    with collecting(diagnostics):
+        horizon = _horizon(net, tables, time_zone, diagnostics)
     profiles: dict[tuple[str, str], dict[int, Floats]] = {}
     if horizon is not None:
         # The scenario reader's state, used here only to parse and resample the tables.
@@ -112,17 +114,12 @@ def _horizon(
     schema = TableSchema(
         required=(), entity_columns=list(_columns(net, file)), entity_unit="MW", hours=1.0
     )
-    try:
-        table = SourceTable.open(tables[file], SourceOptions(table=file), schema, Diagnostics())
-        count = len(table.grid.rows)
-        if count < 2 or not table.time_cells:
-            table.reject(table.grid.file, "is not a time series", "add a column interval or time")
-        day = Horizon(start="2016-01-01T00:00:00+01:00", interval_minutes=60, interval_count=24)
-        context = TimeContext(diagnostics=Diagnostics(), horizon=day)
-        times = RowTimes(table.grid, table.time_columns, table.source, context)
-    except InputError as error:
-        diagnostics.errors += error.findings
-        return None
+    table = SourceTable.open(tables[file], SourceOptions(table=file), schema, Diagnostics())
+    count = len(table.grid.rows)
+    if count < 2 or not table.time_cells:
+        table.reject(table.grid.file, "is not a time series", "add a column interval or time")
+    context = TimeContext(diagnostics=Diagnostics(), horizon=UNDATED_DAY)
+    times = RowTimes(table.grid, table.time_columns, table.source, context)
     if times.form is not TimeForm.NUMBERED:
         first, second = times.clock[times.is_dated][:2]
         start = moment_of(first, UTC).replace(tzinfo=times.zone)
@@ -131,9 +128,8 @@ def _horizon(
         return read_horizon(settings, diagnostics)
     if MINUTES_PER_DAY / count not in NUMBERED_ROW_MINUTES:
         problem = f"counts {count} intervals, which do not fill a day"
-        diagnostics.add_error(tables[file].name, problem, "24 hours, 96 quarter hours, or times")
-        return None
-    return replace(day, interval_minutes=MINUTES_PER_DAY // count, interval_count=count)
+        raise input_error(tables[file].name, problem, "24 hours, 96 quarter hours, or times")
+    return replace(UNDATED_DAY, interval_minutes=MINUTES_PER_DAY // count, interval_count=count)
 
 
 def _read_table(

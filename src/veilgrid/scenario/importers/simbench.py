@@ -20,7 +20,7 @@ from veilgrid.scenario.importers.pandapower import (
     import_optional,
 )
 from veilgrid.scenario.scenario import Scenario
-from veilgrid.tables.reader import suggest_name
+from veilgrid.tables.diagnostics import suggest_name
 
 INTERVAL_MINUTES = 15
 TIME_ZONE = "Europe/Berlin"

@@ -19,7 +19,8 @@ from veilgrid.scenario.metered.series import feed_in_device
 from veilgrid.scenario.meters.model import SUBSTATION, Meter, MeterData, Quality
 from veilgrid.scenario.sources.exports import warn_of_netting
 from veilgrid.tables.diagnostics import Diagnostics, format_names, suggest_name
-from veilgrid.tables.reader import csv_text, parse_quantity
+from veilgrid.tables.numbers import parse_quantity
+from veilgrid.tables.reader import csv_text
 from veilgrid.tables.units import conversion_factor, unit_of
 
 BATTERY_HOURS: Final = 2.0

@@ -22,8 +22,7 @@ from veilgrid.scenario.series.labels import Label
 from veilgrid.scenario.series.settings import Unclear
 from veilgrid.scenario.series.times import DAY, Axis, Fault
 from veilgrid.tables.diagnostics import format_more_rows, format_names
-from veilgrid.tables.numbers import Numbers, parse_columns
-from veilgrid.tables.reader import parse_quantity
+from veilgrid.tables.numbers import Numbers, parse_columns, parse_quantity
 
 _ESTIMATED: Final = re.compile(
     r"\bL[23]\b|^E(ST)?$|ersatz|gesch(at|ätzt)|estim|fraglich|interpol|rechnerisch|substitut", re.I
@@ -277,9 +276,7 @@ class TableReader:
             headers = [own.column.header for own in options]
             problem = f"has several columns for the same energy: {format_names(headers)}"
             others = dict.fromkeys(headers[1:], "ignore")
-            self._table.ask(
-                self._table.header_location, problem, "keep one of them", columns=others
-            )
+            self._table.ask(self._grid.header_location, problem, "keep one of them", columns=others)
         return options
 
     def _report_unread(self, candidates: list[_Candidate], chosen: list[_Candidate]) -> None:
@@ -297,7 +294,7 @@ class TableReader:
             names.append(own.column.header + rows)
         if names:
             problem = f"has columns that are not read: {format_names(dict.fromkeys(names))}"
-            self._diagnostics.add_warning(table.header_location, problem)
+            self._diagnostics.add_warning(table.grid.header_location, problem)
 
     def _check_registers(self, chosen: list[_Candidate]) -> None:
         """Reject what only looks like a register: a doubtful one, or one among interval values."""

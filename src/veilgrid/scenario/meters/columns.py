@@ -23,8 +23,8 @@ from veilgrid.scenario.series.shapes import Grid
 from veilgrid.scenario.series.time_columns import is_time, split_words
 from veilgrid.scenario.series.times import DAY, usual_step
 from veilgrid.tables.diagnostics import Diagnostics, suggest_name
-from veilgrid.tables.numbers import NO_READING, parse_columns
-from veilgrid.tables.reader import TOTALS_LABEL, parse_quantity
+from veilgrid.tables.numbers import NO_READING, parse_columns, parse_quantity
+from veilgrid.tables.reader import TOTALS_LABEL
 
 _CODE_DIGITS_MIN: Final = 7
 _NUMBER: Final = re.compile(r"[-+]?[.,]?\d")
@@ -86,11 +86,6 @@ class Table:
         """Whether the file is one member's unless its columns say otherwise."""
         has_name = self.context.is_folder and bool(labels.name_of_file(self.grid.file))
         return self.has_identifier or has_name
-
-    @property
-    def header_location(self) -> str:
-        """The row of the header, for a message."""
-        return f"{self.grid.file} row {self.grid.header_line}"
 
     def ask(self, where: str, problem: str, remedy: str = "", **proposal: Any) -> NoReturn:
         """Raise the question that a setting for the file answers."""
@@ -207,7 +202,7 @@ class Table:
             if filled and is_numeric and any(grid.header[position:]):
                 name = f"column {position + 1}"
                 problem = f"{name} has no name"
-                self.ask(self.header_location, problem, "name it", columns={name: "ignore"})
+                self.ask(grid.header_location, problem, "name it", columns={name: "ignore"})
         elif label.role == "ignore":
             if labels.QUALITY.search(self.words(position)) or not is_numeric:
                 self.texts[position] = filled

@@ -10,7 +10,8 @@ from veilgrid.scenario.meters.context import Survey
 from veilgrid.scenario.meters.model import MeterData, group_by
 from veilgrid.scenario.meters.settings import SETTINGS_FILE
 from veilgrid.scenario.series.labels import name_of_file, with_any_date
-from veilgrid.scenario.series.settings import Unclear, toml_value
+from veilgrid.scenario.series.settings import Unclear
+from veilgrid.scenario.toml_files import toml_value
 
 _ROUNDS_MAX: Final = 5
 """An answer may bring up the next question, such as that of the unit after that of the dates."""

@@ -28,7 +28,7 @@ from veilgrid.scenario.series.labels import meter_unit
 from veilgrid.scenario.series.shapes import Grid, read_grids
 from veilgrid.scenario.series.time_columns import parse_zone
 from veilgrid.scenario.series.times import errors_within
-from veilgrid.tables.diagnostics import Diagnostics, merge_repeated_findings
+from veilgrid.tables.diagnostics import Diagnostics, collecting, merge_repeated_findings
 
 
 def read_meters(
@@ -192,10 +192,8 @@ def _assemble(
     channels.clear()  # Each is freed as soon as its meter is built.
     balance, meters = Balance(horizon, options), {}
     for name in list(by_meter):
-        try:
+        with collecting(own):
             meters[name] = build_meter(name, by_meter.pop(name), balance, context)
-        except InputError as error:
-            own.errors += error.findings
     _raise_errors(own)
     meters = doubts.without_main_meters(meters, stated, own)
     doubts.check_repeats(list(meters.values()), stated, own)

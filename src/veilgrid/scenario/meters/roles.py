@@ -86,7 +86,9 @@ def _ask_for_columns(table: Table, problem: str, remedy: str) -> NoReturn:
             roles[column] = role
     table.survey(roles, is_table=False)
     file, columns = table.grid.file, {column.header: role for column, role in roles.items()}
-    error = table.settings.unclear(file, table.header_location, problem, remedy, columns=columns)
+    error = table.settings.unclear(
+        file, table.grid.header_location, problem, remedy, columns=columns
+    )
     proposal = {"file": labels.with_any_date(glob.escape(file)), "columns": columns}
     raise InputError(
         [replace(error, proposal=proposal) if roles else Finding(error.where, problem)]

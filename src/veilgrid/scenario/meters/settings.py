@@ -9,14 +9,8 @@ from typing import Any, Final
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.meters.model import DIRECTIONS, UnclearFlow
 from veilgrid.scenario.series.labels import Label, meter_unit
-from veilgrid.scenario.series.settings import (
-    TIME_CHOICES,
-    TableSettings,
-    Unclear,
-    expected_value,
-    toml_value,
-)
-from veilgrid.scenario.settings import read_toml
+from veilgrid.scenario.series.settings import TIME_CHOICES, TableSettings, Unclear, expected_value
+from veilgrid.scenario.toml_files import read_toml, toml_value
 from veilgrid.tables.diagnostics import Diagnostics, suggest_name
 
 SETTINGS_FILE: Final = "meters.toml"

@@ -50,7 +50,8 @@ from veilgrid.scenario.series.times import (
 from veilgrid.scenario.time_axis import DST_ZONES
 from veilgrid.tables.diagnostics import Diagnostics, format_more_rows, format_names, quote_text
 from veilgrid.tables.encoding import fold_name
-from veilgrid.tables.reader import TOTALS_LABEL, parse_quantity
+from veilgrid.tables.numbers import parse_quantity
+from veilgrid.tables.reader import TOTALS_LABEL
 
 ZONE_ADVICE: Final = "if the clocks change in it, name the time zone with --zone"
 _UNREADABLE_SHARE_MAX: Final = 0.1

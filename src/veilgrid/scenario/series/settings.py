@@ -1,7 +1,5 @@
 """The settings of a table that mean the same in ``meters.toml`` and in ``scenario.toml``."""
 
-import json
-import re
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -9,6 +7,7 @@ from typing import Any, Final
 
 from veilgrid.errors import Finding
 from veilgrid.scenario.series.time_columns import parse_zone
+from veilgrid.scenario.toml_files import toml_value
 
 TIME_CHOICES: Final = {"dates": ("day first", "month first"), "times": ("start", "end")}
 
@@ -85,12 +84,3 @@ def expected_value(key: str, value: object, choices: Mapping[str, Sequence[str]]
     if key == "time_zone" and parse_zone(value) is None:
         return 'a time zone such as "UTC", "UTC+1" or "Europe/Berlin"'
     return "" if value in choices.get(key, (value,)) else f"one of {', '.join(choices[key])}"
-
-
-def toml_value(value: object) -> str:
-    """Return the value of a setting as a user writes it."""
-    if isinstance(value, Mapping):
-        entries = (f"{toml_value(key)} = {toml_value(entry)}" for key, entry in value.items())
-        return f"{{ {', '.join(entries)} }}"
-    text = json.dumps(value, ensure_ascii=False)
-    return re.sub(r"[\x7f-\x9f]", lambda match: f"\\u{ord(match[0]):04x}", text)

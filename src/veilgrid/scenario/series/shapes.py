@@ -1,8 +1,6 @@
 """Turn a file of any shape into plain tables with one header and one row for each time."""
 
-import io
 import re
-import zipfile
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -21,6 +19,7 @@ from veilgrid.scenario.series.layouts import UNSUPPORTED, Layout, find_layout
 from veilgrid.scenario.series.time_columns import TIME_ALIASES, TIME_COLUMNS, is_time
 from veilgrid.scenario.timestamps import is_time_of_day
 from veilgrid.tables.cells import HEADER_SEARCH_ROWS, NumberedRow, Sheet, decompress
+from veilgrid.tables.columns import HeaderMatcher, TableSchema
 from veilgrid.tables.diagnostics import (
     Diagnostics,
     format_more_rows,
@@ -29,7 +28,8 @@ from veilgrid.tables.diagnostics import (
     suggest_name,
 )
 from veilgrid.tables.encoding import fold_name
-from veilgrid.tables.reader import HeaderMatcher, TableSchema, parse_quantity, read_sheet
+from veilgrid.tables.numbers import parse_quantity
+from veilgrid.tables.reader import read_sheet
 from veilgrid.tables.units import unit_of
 from veilgrid.tables.workbook import is_legacy_workbook, is_workbook, read_sheets
 
@@ -103,6 +103,11 @@ class Grid:
         """The number of each row in the file."""
         return np.fromiter(map(itemgetter(0), self.rows), np.int32, len(self.rows))
 
+    @property
+    def header_location(self) -> str:
+        """The row of the header, for a message."""
+        return f"{self.file} row {self.header_line}"
+
     def full_header(self, position: int) -> str:
         """Return the header of a column, followed by its entry in the row of units."""
         unit = "".join(self.units[position : position + 1]).strip("[]()-")
@@ -127,7 +132,7 @@ class Grid:
         if position is None:
             problem = f"has no single column {quote_text(name)}, which the setting {key} names"
             advice = suggest_name(name, self.header) or f"it has {format_names(self.header)}"
-            raise InputError([Finding(f"{self.file} row {self.header_line}", problem, advice)])
+            raise InputError([Finding(self.header_location, problem, advice)])
         return position
 
     def location(self, position: int, line: int = 0) -> str:
@@ -185,33 +190,16 @@ def _named_header(sheet: Sheet, matcher: HeaderMatcher) -> int | None:
 def _read_sheets(file: InputFile, matcher: HeaderMatcher, diagnostics: Diagnostics) -> list[Sheet]:
     if file.sheet:
         return [file.sheet]
-    own = Diagnostics()
-    data = decompress(file.name, file.data, own)
-    sheets: list[Sheet] = []
-    if data is not None:
-        _reject_unsupported(file.name, data)
-        if is_workbook(data) or is_legacy_workbook(data):
-            sheets = read_sheets(file.name, data, own)
-        elif sheet := read_sheet(file.name, data, matcher, own, allows_json=True):
-            sheets = [sheet]
-    if own.errors or not sheets:
-        raise InputError(own.errors or [Finding(file.name, "is empty")])
-    diagnostics.warnings += own.warnings
-    return sheets
+    data = decompress(file.name, file.data)
+    if is_workbook(data) or is_legacy_workbook(data):
+        return read_sheets(file.name, data)
+    _reject_unsupported(file.name, data)
+    return [read_sheet(file.name, data, matcher, diagnostics, allows_json=True)]
 
 
 def _reject_unsupported(file: str, data: bytes) -> None:
-    """Raise an :class:`InputError` that names the format if it is XML, EDIFACT or an archive."""
+    """Raise an :class:`InputError` that names the format if it is XML or EDIFACT."""
     advice = "download the readings as CSV or as a workbook; remove this file from their folder"
-    if is_workbook(data) and zipfile.is_zipfile(stream := io.BytesIO(data)):
-        try:
-            names = zipfile.ZipFile(stream).namelist()
-        except (zipfile.BadZipFile, ValueError, NotImplementedError):
-            return  # The reader of workbooks reports the damage.
-        if not {"[Content_Types].xml", "xl/workbook.xml", "content.xml"} & set(names):
-            problem = f"is a zip archive of {format_names(names)}"
-            advice = "unpack it; XML is not supported" if ".xml" in problem else "unpack it"
-            raise InputError([Finding(file, problem, advice)])
     start = data[:20_000].replace(b"\0", b"").lstrip(b"\xef\xbb\xbf\xff\xfe").decode("latin-1")
     for pattern, name in UNSUPPORTED:
         if re.search(pattern, start):

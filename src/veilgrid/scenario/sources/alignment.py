@@ -21,13 +21,9 @@ from veilgrid.scenario.series.times import DAY, errors_within, format_instant, w
 from veilgrid.scenario.sources.options import FORECAST_FILE
 from veilgrid.scenario.sources.spans import Extent, Spans
 from veilgrid.scenario.sources.table import Request, SourceTable, Term
-from veilgrid.tables.numbers import Numbers, convert_columns
-from veilgrid.tables.reader import (
-    check_rows_above_header,
-    format_more_rows,
-    format_names,
-    parse_number,
-)
+from veilgrid.tables.diagnostics import format_more_rows, format_names
+from veilgrid.tables.numbers import Numbers, NumericColumn, normalise_numbers, parse_number
+from veilgrid.tables.reader import check_rows_above_header
 from veilgrid.tables.units import conversion_factor, unit_of
 
 NIGHT_FRACTION: Final = 0.05
@@ -108,8 +104,12 @@ def _parse(
     """Return the numbers of some columns in the requested unit, if a row lasts ``minutes``."""
     grid, target, hours = table.grid, unit_of(request.unit), minutes / 60.0
     units = [term.unit or unit_of(request.default_unit) for term in terms]
-    inputs = [(t.header, grid.columns[t.position], u) for t, u in zip(terms, units, strict=True)]
-    parsed = convert_columns(grid.file, inputs, grid.separator, (target, hours), table.diagnostics)
+    columns = [
+        NumericColumn(term.header, grid.columns[term.position], unit, target, hours)
+        for term, unit in zip(terms, units, strict=True)
+    ]
+    normalise_numbers(grid.file, columns, grid.separator, table.diagnostics)
+    parsed = [column.numbers() for column in columns]
     for term, unit, numbers in zip(terms, units, parsed, strict=True):
         if unit and target and conversion_factor(unit, target, hours) is None:
             problem = f"is in a unit that {term.name} cannot have"

@@ -22,7 +22,8 @@ from veilgrid.scenario.sources.options import FORECAST_FILE, LOAD_FILE
 from veilgrid.scenario.sources.spans import read_spans
 from veilgrid.scenario.sources.table import Request, SourceTable, Term, series_matcher
 from veilgrid.tables.cells import NumberedRow
-from veilgrid.tables.reader import TOTALS_LABEL, format_names, suggest_name
+from veilgrid.tables.diagnostics import format_names, suggest_name
+from veilgrid.tables.reader import TOTALS_LABEL
 from veilgrid.tables.units import stem_and_unit
 
 _PERIOD_ENERGY: Final = "watt hours period"
@@ -61,7 +62,7 @@ class SeriesTable:
 
     def read(self, table: SourceTable, request: Request) -> None:
         """Add the series of one source, or raise an `InputError` if it is unusable."""
-        self.header_location = self.header_location or table.header_location
+        self.header_location = self.header_location or table.grid.header_location
         terms: dict[str, list[Series]] = {}
         for series in _find_series(table, request, self.unknown):
             terms.setdefault(series.term.name, []).append(series)
@@ -231,7 +232,7 @@ def _one_series(
         listed = format_names(table.numeric.values())
         problem = f"does not say which column holds the values: {listed}"
         setting = {"columns": {name: first}} if is_unnamed else {"value": first}
-        table.reject(table.header_location, problem, "", **setting)
+        table.reject(table.grid.header_location, problem, "", **setting)
     if is_unnamed and not stated:
         table.diagnostics.add_warning(grid.location(chosen[0]), f"is read as {name}")
     return _chosen_series(table, request, [table.term(name, own, sign) for own in chosen])

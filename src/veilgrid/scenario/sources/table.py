@@ -20,15 +20,10 @@ from veilgrid.scenario.series.time_columns import TIME_ALIASES, TimeColumns, is_
 from veilgrid.scenario.sources.options import SourceOptions
 from veilgrid.scenario.timestamps import is_time_of_day
 from veilgrid.tables.cells import NumberedRow
-from veilgrid.tables.reader import (
-    Diagnostics,
-    HeaderMatcher,
-    TableSchema,
-    format_names,
-    parse_quantity,
-    quote_text,
-    without_comments,
-)
+from veilgrid.tables.columns import HeaderMatcher, TableSchema
+from veilgrid.tables.diagnostics import Diagnostics, format_names, quote_text
+from veilgrid.tables.numbers import parse_quantity
+from veilgrid.tables.reader import without_comments
 from veilgrid.tables.units import Unit, unit_of
 
 _SAMPLE_ROWS: Final = 30
@@ -167,15 +162,10 @@ class SourceTable:
         error = self.source.unclear(self.grid.file, place, problem, remedy, **proposal)
         raise InputError([error])
 
-    @property
-    def header_location(self) -> str:
-        """The location of the header for a message."""
-        return f"{self.grid.file} row {self.grid.header_line}"
-
     def known_name(self, text: str) -> str:
         """Return the one bus or device that a text names, or an empty string."""
         matches = self.matcher.match_cell(text)
-        return matches[0].column if len(matches) == 1 and self.matcher.names_series(text) else ""
+        return matches[0].name if len(matches) == 1 and self.matcher.names_series(text) else ""
 
     @cached_property
     def named(self) -> list[int]:
@@ -263,14 +253,10 @@ class SourceTable:
         InputError
             If a column is missing, repeated or without a name, or has an impossible unit.
         """
-        grid, own = self.grid, Diagnostics()
-        skipped = self.time_columns.held | self.skipped
+        grid, skipped = self.grid, self.time_columns.held | self.skipped
         columns = self.matcher.identify_columns(
-            self.header_location, grid.header, grid.units, grid.rows, own, skipped
+            grid.header_location, grid.header, grid.units, grid.rows, self.diagnostics, skipped
         )
-        if columns is None:
-            raise InputError(own.errors)
-        self.diagnostics.warnings += own.warnings
         known = {column.position for column in columns if column.is_known} & {*self.named}
         terms = [
             Term(c.name, grid.header[c.position], c.position, c.unit)
@@ -299,4 +285,4 @@ class SourceTable:
         unread = [h for p, h in self.numeric.items() if p not in used and not self.may_be_key(p)]
         if unread:
             problem = f"has columns that are not read: {format_names(unread)}"
-            self.diagnostics.add_warning(self.header_location, problem)
+            self.diagnostics.add_warning(self.grid.header_location, problem)

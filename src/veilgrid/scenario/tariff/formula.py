@@ -9,7 +9,7 @@ from typing import Any, Final
 from veilgrid.errors import Finding, InputError, Interpretation
 from veilgrid.grid.network import Floats
 from veilgrid.tables.diagnostics import Diagnostics, suggest_name
-from veilgrid.tables.reader import parse_quantity
+from veilgrid.tables.numbers import parse_quantity
 from veilgrid.tables.units import conversion_factor, unit_of
 
 FORMULA_KEYS: Final = ("factor", "markup", "fees", "vat")

@@ -24,7 +24,7 @@ from veilgrid.scenario.sources.table import SourceTable
 from veilgrid.scenario.tariff.calendar import parse_months, parse_weekdays
 from veilgrid.scenario.timestamps import parse_time
 from veilgrid.tables.encoding import fold_name
-from veilgrid.tables.reader import parse_quantity
+from veilgrid.tables.numbers import parse_quantity
 
 CALENDAR_ALIASES: Final = {
     "days": ("weekday", "weekdays", "day of week", "tage", "wochentag", "wochentage"),
@@ -82,7 +82,7 @@ def read_schedule(table: SourceTable, positions: Mapping[str, int], horizon: Hor
     zones = map(parse_zone, [table.source.time_zone, *(grid.header[p] for p in positions.values())])
     horizon = in_time_zone(horizon, next(filter(None, zones), None))
     rows = np.arange(len(grid.rows))
-    if faults := ragged_rows(grid, len(grid.header), rows, np.nan * rows):
+    if faults := ragged_rows(grid, len(grid.header), rows, np.full(len(rows), np.nan)):
         raise InputError(faults)
     times = horizon.local_times()
     dates = np.array([moment.toordinal() for moment in times])

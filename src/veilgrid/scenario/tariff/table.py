@@ -25,19 +25,10 @@ from veilgrid.scenario.tariff.calendar import parse_months, parse_weekdays
 from veilgrid.scenario.tariff.formula import FORMULA_EXAMPLE, TEXT_EXAMPLE
 from veilgrid.scenario.tariff.schedule import CALENDAR_ALIASES, find_schedule, read_schedule
 from veilgrid.tables.cells import Sheet
-from veilgrid.tables.numbers import Numbers
-from veilgrid.tables.reader import (
-    TOTALS_LABEL,
-    Diagnostics,
-    HeaderMatcher,
-    Table,
-    TableSchema,
-    check_unknown_columns,
-    format_names,
-    parse_quantity,
-    parse_table,
-    quote_text,
-)
+from veilgrid.tables.columns import HeaderMatcher, TableSchema
+from veilgrid.tables.diagnostics import Diagnostics, format_names, quote_text
+from veilgrid.tables.numbers import Numbers, parse_quantity
+from veilgrid.tables.reader import TOTALS_LABEL, Table, check_unknown_columns, parse_table
 from veilgrid.tables.units import unit_of
 
 PRICE_ALIASES: Final = {
@@ -137,7 +128,7 @@ class TariffFile:
         sheet = Sheet("", grid.separator, [(grid.header_line, header), *grid.rows])
         plain = HeaderMatcher(TableSchema(required=()))
         cells = parse_table(grid.file, sheet, plain, own)
-        if cells is None or own.errors:
+        if own.errors:
             raise InputError(own.errors)
         return cells
 
@@ -180,7 +171,7 @@ def _price_terms(table: SourceTable) -> list[Term]:
     """Return the columns ``buy`` and ``sell``; a single market price is read as ``buy``."""
     grid, currency = table.grid, table.matcher.schema.currency.upper()
     headers = [grid.header[position] for position in table.named]
-    roles = {match.column for header in headers for match in table.matcher.match_cell(header)}
+    roles = {match.name for header in headers for match in table.matcher.match_cell(header)}
     is_retail = "sell" in roles or any(_RETAIL.search(split_words(h)) for h in headers)
     if table.source.price:
         position = grid.require_column(table.source.price, "price")
@@ -237,7 +228,7 @@ def _market_column(table: SourceTable, currency: str) -> int:
     if len(candidates) > 1 and not is_foreign:
         listed = format_names(table.numeric.values())
         problem = f"has several columns that may be the price: {listed}"
-        table.reject(table.header_location, problem, price=table.numeric[candidates[0]])
+        table.reject(table.grid.header_location, problem, price=table.numeric[candidates[0]])
     return candidates[0]
 
 

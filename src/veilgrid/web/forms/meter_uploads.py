@@ -16,6 +16,7 @@ from typing import Final
 import numpy as np
 
 from veilgrid.community.deployment_file import METER_FILES_FOLDER, DeploymentFile
+from veilgrid.diagnostics import Diagnostics, format_names
 from veilgrid.errors import Finding, InputError, VeilgridError
 from veilgrid.files import PRIVATE_FILE, PRIVATE_FOLDER, make_folder, write_file
 from veilgrid.i18n.notices import Notice, as_finding, make_notice
@@ -27,7 +28,6 @@ from veilgrid.scenario.meters.reader import read_meters
 from veilgrid.scenario.meters.settings import (
     SETTINGS_FILE,
 )
-from veilgrid.tables.reader import Diagnostics, format_names
 from veilgrid.web.forms.fields import findings_of, form_error
 from veilgrid.web.forms.meter_questions import Field, answers_of, fields_of
 

@@ -6,11 +6,12 @@ reduced to its lower-case letters and digits, by which spellings are compared.
 
 import re
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from functools import cached_property
 from typing import Final
 
+from veilgrid.errors import InputError
 from veilgrid.tables.cells import HEADER_SEARCH_ROWS, NumberedRow
 from veilgrid.tables.diagnostics import Diagnostics, quote_text, suggest_name
 from veilgrid.tables.encoding import fold_name
@@ -124,49 +125,35 @@ class TableSchema:
         return unit_of(self.file_units.get(column, common))
 
 
-@dataclass(frozen=True, slots=True)
-class HeaderMatch:
-    """A known column that a header cell may refer to.
-
-    Attributes
-    ----------
-    column
-        The column's name in the schema, or empty if it is unknown.
-    unit
-        The unit in the header, if there is one.
-    quality
-        The quality of the match, best first: exact, equal except for case and punctuation, equal
-        except for the unit, or lacking a required unit.
-    """
-
-    column: str
-    unit: Unit | None = None
-    quality: int = 0
+EXACT, OTHER_SPELLING, OTHER_UNIT, NO_UNIT, UNKNOWN = range(5)
 
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """A column of a file.
+    """A column of a file, or a known column that a header cell may refer to.
 
     Attributes
     ----------
-    position
-        The zero-based position in the file.
     name
         The column's name in the schema, or its header if it is unknown.
     unit
         The unit of its cells, or ``None`` for the standard unit.
-    is_known
-        True if the column is in the schema.
+    quality
+        The quality of the match, best first: exact, equal except for case and punctuation, equal
+        except for the unit, lacking a required unit, or none.
+    position
+        The zero-based position in the file.
     """
 
-    position: int
     name: str
     unit: Unit | None = None
-    is_known: bool = False
+    quality: int = EXACT
+    position: int = 0
 
-
-EXACT, OTHER_SPELLING, OTHER_UNIT, NO_UNIT = range(4)
+    @property
+    def is_known(self) -> bool:
+        """Whether the column is in the schema."""
+        return self.quality != UNKNOWN
 
 
 class HeaderMatcher:
@@ -187,28 +174,28 @@ class HeaderMatcher:
             if unit and column not in schema.entity_column_set and schema.unit_of(column):
                 self.columns_by_stem.setdefault(fold_name(stem), set()).add(column)
 
-    def match_cell(self, cell: str) -> list[HeaderMatch]:
+    def match_cell(self, cell: str) -> list[Column]:
         """Return the known columns that match a header cell best."""
         if not cell:
             return []
         if cell in self.column_by_name:
-            return [HeaderMatch(self.column_by_name[cell])]
+            return [Column(self.column_by_name[cell])]
         stem, unit = stem_and_unit(cell)
         key, stem = fold_name(cell), fold_name(stem)
         candidates = self.columns_by_key.get(stem, set()) | self.columns_by_stem.get(stem, set())
         if matches := [
-            HeaderMatch(column, unit, OTHER_SPELLING if key == fold_name(column) else OTHER_UNIT)
+            Column(column, unit, OTHER_SPELLING if key == fold_name(column) else OTHER_UNIT)
             for column in candidates
             if unit and self._accepts_unit(column, unit, stem)
         ]:
             return matches
         if columns := self.columns_by_key.get(key) or self.columns_by_key.get(_with_unit(cell)):
-            return [HeaderMatch(column, None, OTHER_SPELLING) for column in columns]
-        return [HeaderMatch(column, None, NO_UNIT) for column in self.columns_by_stem.get(key, ())]
+            return [Column(column, None, OTHER_SPELLING) for column in columns]
+        return [Column(column, None, NO_UNIT) for column in self.columns_by_stem.get(key, ())]
 
     def names_series(self, cell: str) -> bool:
         """Return whether a header cell names a known column of numbers."""
-        return any(not self.schema.is_text(match.column) for match in self.match_cell(cell))
+        return any(not self.schema.is_text(match.name) for match in self.match_cell(cell))
 
     def _accepts_unit(self, column: str, unit: Unit, stem: str) -> bool:
         """Return whether a column accepts a unit that does not contradict its own name."""
@@ -223,7 +210,7 @@ class HeaderMatcher:
         """Return the index of the header row, and its numbers of required and known columns."""
         best, counts = 0, (0, 0)
         for index, (_, cells) in enumerate(rows[:HEADER_SEARCH_ROWS]):
-            columns = {match.column for cell in cells for match in self.match_cell(cell)}
+            columns = {match.name for cell in cells for match in self.match_cell(cell)}
             required = sum(column in columns for column in self.schema.required)
             score = required, len(columns)
             # A comment may also name columns, in which case the header is the row below it.
@@ -254,27 +241,28 @@ class HeaderMatcher:
         body: Sequence[NumberedRow],
         diagnostics: Diagnostics,
         skipped: Collection[int] = (),
-    ) -> list[Column] | None:
-        """Identify the columns of a table, or report the errors and return ``None``.
+    ) -> list[Column]:
+        """Identify the columns of a table, or raise an `InputError`.
 
         ``location`` is the file and row of the ``header``, and ``units`` is the row of units, if
         any. The caller has accounted for the ``skipped`` positions.
         """
-        error_count = len(diagnostics.errors)
+        own = Diagnostics()
         named = {p: cell for p, cell in enumerate(header) if cell and p not in skipped}
-        columns = {position: Column(position, cell) for position, cell in named.items()}
+        columns = {p: Column(cell, None, UNKNOWN, p) for p, cell in named.items()}
         unitless: dict[str, str] = {}
-        for name, (position, match) in self._match_header(location, named, diagnostics).items():
+        for match in self._match_header(location, named, own):
+            name, position = match.name, match.position
             where = f"{location}, column {header[position]}"
             unit_text = units[position].strip("[]()") if position < len(units) else ""
-            unit = self._unit(where, match, unit_text, diagnostics)
+            unit = self._unit(where, match, unit_text, own)
             if match.quality == NO_UNIT and unit is None:
                 unitless[name] = header[position]
                 continue
-            columns[position] = Column(position, name, unit, is_known=True)
+            columns[position] = replace(match, unit=unit)
             if fold_name(stem_and_unit(header[position])[0]) not in fold_name(name):
                 diagnostics.add_warning(where, f"is read as {name}")
-        is_complete = self._check_missing(location, columns.values(), unitless, diagnostics)
+        is_complete = self._check_missing(location, columns.values(), unitless, own)
         # Columns without a name after the last name are left to the check of the rows' lengths.
         last = max((*named, *skipped), default=0)
         for position, cell in enumerate(header):
@@ -284,16 +272,18 @@ class HeaderMatcher:
                 continue
             if not is_complete or 0 < position < last:
                 problem = f"column {position + 1} has no name"
-                diagnostics.add_error(location, problem, "name it, or leave it out")
+                own.add_error(location, problem, "name it, or leave it out")
             elif position == 0:
                 diagnostics.add_warning(location, "column 1 has no name and is not read")
-        return list(columns.values()) if len(diagnostics.errors) == error_count else None
+        if own.errors:
+            raise InputError(own.errors)
+        return list(columns.values())
 
     def _unit(
-        self, location: str, match: HeaderMatch, unit_text: str, diagnostics: Diagnostics
+        self, location: str, match: Column, unit_text: str, diagnostics: Diagnostics
     ) -> Unit | None:
         """Return the unit of a column's cells from the header, the row of units or the schema."""
-        column = match.column
+        column = match.name
         name_unit = None if column in self.schema.entity_column_set else stem_and_unit(column)[1]
         header_unit = match.unit or (None if match.quality == NO_UNIT else name_unit)
         row_unit = unit_of(unit_text)
@@ -310,30 +300,30 @@ class HeaderMatcher:
 
     def _match_header(
         self, location: str, header: Mapping[int, str], diagnostics: Diagnostics
-    ) -> dict[str, tuple[int, HeaderMatch]]:
+    ) -> list[Column]:
         """Return the best matching header cell, with its position, for each known column."""
-        candidates: dict[str, list[tuple[int, HeaderMatch]]] = {}
+        candidates: dict[str, list[Column]] = {}
         exact = {self.column_by_name.get(cell) for cell in header.values()}
         for position, cell in header.items():
-            matches = self.match_cell(cell)
+            matches = [replace(match, position=position) for match in self.match_cell(cell)]
             # Two spellings of a standard column are duplicates. For a bus or device, however,
             # a header with its exact name excludes those that only resemble it.
-            is_entity = any(match.column in self.schema.entity_column_set for match in matches)
+            is_entity = any(match.name in self.schema.entity_column_set for match in matches)
             if len(matches) > 1 or is_entity:
-                matches = [m for m in matches if m.quality == EXACT or m.column not in exact]
+                matches = [m for m in matches if m.quality == EXACT or m.name not in exact]
             if len(matches) > 1:
-                problem = f"may be {' or '.join(sorted(match.column for match in matches))}"
+                problem = f"may be {' or '.join(sorted(match.name for match in matches))}"
                 advice = "write one of these names"
                 diagnostics.add_error(f"{location}, column {cell}", problem, advice)
             elif matches:
-                candidates.setdefault(matches[0].column, []).append((position, matches[0]))
-        chosen = {}
+                candidates.setdefault(matches[0].name, []).append(matches[0])
+        chosen = []
         for column, found in candidates.items():
-            quality = max(OTHER_SPELLING, min(match.quality for _, match in found))
-            best = [(position, match) for position, match in found if match.quality <= quality]
-            chosen[column] = best[0]
+            quality = max(OTHER_SPELLING, min(match.quality for match in found))
+            best = [match for match in found if match.quality <= quality]
+            chosen.append(best[0])
             if len(best) > 1:
-                spellings = {header[position] for position, _ in best}
+                spellings = {header[match.position] for match in best}
                 listed = f": {' and '.join(sorted(spellings))}" if len(spellings) > 1 else ""
                 problem = f"is listed more than once{listed}"
                 diagnostics.add_error(f"{location}, column {column}", problem, "keep one of them")
