@@ -1,5 +1,6 @@
 """Declarations and values decide what a column is; words in headers and names only break ties."""
 
+import json
 import random
 import re
 import tomllib
@@ -564,3 +565,23 @@ def test_the_registers_in_one_members_file_do_not_become_members(read_folder):
 def test_a_series_without_a_direction_is_not_billed_if_it_follows_the_sun(read_folder):
     with pytest.raises(UnclearInput, match="peaks at noon"):
         read_folder({"anna.csv": frame({"Xa": SUN + 0.03})})
+
+
+def test_columns_with_one_declared_header_are_not_added_up(read_folder):
+    text = frame({"Xa": DRAWN, "Xb": FED_IN, "Xc": DRAWN}).replace("Xc", "Xa")
+    settings = '[[meter]]\ncolumns = { Xa = "import", Xb = "export" }\n'
+    with pytest.raises(UnclearInput, match="repeats a header") as raised:
+        read_folder({"anna.csv": text, "meters.toml": settings})
+    meters = read_folder({"meters.toml": settings + tried_setting(raised.value)})
+    assert_energy(meters["anna"], DRAWN, FED_IN)
+
+
+def test_a_second_list_of_readings_in_json_is_not_dropped(read_folder):
+    def records(kwh, **constants):
+        pairs = zip(HOURS, kwh, strict=True)
+        return [{"time": str(t), "EC": own, "ZoneName": "all", **constants} for t, own in pairs]
+
+    text = json.dumps({"a": records(DRAWN, plan="G11"), "b": records(FED_IN)})
+    with pytest.raises(UnclearInput, match="one member's series") as raised:
+        read_folder({"anna.json": text})
+    assert_energy(read_folder({"meters.toml": tried_setting(raised.value)})["anna"], DRAWN, FED_IN)

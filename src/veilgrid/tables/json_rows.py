@@ -26,7 +26,7 @@ def is_json(text: str) -> bool:
 
 
 def parse_json_sheet(file: str, text: str, diagnostics: Diagnostics) -> Sheet:
-    """Return the longest series of a JSON text, together with others of the same columns.
+    """Return the longest series of a JSON text, together with others of the same columns or length.
 
     Series with "forecast" in their path are preferred. Where several series are returned, the
     column ``path`` tells them apart.
@@ -49,7 +49,11 @@ def parse_json_sheet(file: str, text: str, diagnostics: Diagnostics) -> Sheet:
         )
     preferred = {path: series[path] for path in series if "forecast" in path.lower()} or series
     main = max(preferred.values(), key=len)
-    used = {path: records for path, records in preferred.items() if set(records[0]) == set(main[0])}
+    used = {
+        path: records
+        for path, records in preferred.items()
+        if set(records[0]) == set(main[0]) or len(records) == len(main)
+    }
     if unused := [path for path in series if path not in used]:
         diagnostics.add_warning(
             file, f"has further lists that are not read: {format_names(unused)}"

@@ -22,7 +22,7 @@ from veilgrid.scenario.series.labels import METERING_POINT, Label
 from veilgrid.scenario.series.shapes import Grid
 from veilgrid.scenario.series.time_columns import is_time, split_words
 from veilgrid.scenario.series.times import DAY, usual_step
-from veilgrid.tables.diagnostics import Diagnostics, suggest_name
+from veilgrid.tables.diagnostics import Diagnostics, format_names, suggest_name
 from veilgrid.tables.numbers import NO_READING, parse_columns, parse_quantity
 from veilgrid.tables.reader import TOTALS_LABEL
 
@@ -175,12 +175,21 @@ class Table:
         return times
 
     def _check_settings(self) -> None:
-        """Reject a setting for this very file that names neither a header nor a cell."""
+        """Reject a setting for this very file that names nothing, and a role of several columns."""
         grid, settings = self.grid, self.settings
         for name in [*settings.ignore, *settings.columns] if settings.file == grid.file else ():
             if name not in grid.header and not any(name in cells for cells in grid.columns):
                 advice = suggest_name(name, grid.header)
                 raise InputError([Finding(grid.file, f"has no column {name}", advice)])
+        repeats = {
+            f"column {position + 1}": "ignore"
+            for position, header in enumerate(grid.header)
+            if header in settings.columns and not (settings.ignores(header) or grid.labels)
+            if grid.header.index(header) < position
+        }
+        if repeats:
+            problem = f"repeats a header that the setting columns names in {format_names(repeats)}"
+            self.ask(grid.header_location, problem, "rename or remove them", columns=repeats)
 
     def _classify(self, position: int) -> None:
         """Note a column as one of numbers, as one of texts, or as skipped."""

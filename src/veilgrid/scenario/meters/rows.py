@@ -91,7 +91,8 @@ def _names_quantities(table: Table, cells: list[str]) -> bool:
 def _ask_if_one_member(table: Table, position: int, by_cell: dict[str, Integers]) -> None:
     """Ask before one member's file becomes several members, such as its tariffs or its sensors.
 
-    Their cells all have a word such as ``meter``, or their rows follow each other.
+    Their cells all have a word such as ``meter``, or are the paths of lists in JSON, or their
+    rows follow each other.
     """
     grid, settings, cells = table.grid, table.settings, list(by_cell)
     is_declared = settings.table or any(cell in settings.columns for cell in cells)
@@ -99,7 +100,9 @@ def _ask_if_one_member(table: Table, position: int, by_cell: dict[str, Integers]
     if is_declared or has_members or labels.PERSON.search(table.words(position)):
         return
     has_words = all(map(labels.has_known_word, cells)) and not all(map(labels.role_of, cells))
-    if len(cells) < 2 or not table.is_own_file or (table.is_long and not has_words):
+    is_one_home = table.is_own_file and (has_words or not table.is_long)
+    is_json = grid.header[position] == "path"
+    if len(cells) < 2 or not (is_one_home or is_json):
         return
     roles = {}
     for cell, rows in by_cell.items():
@@ -110,11 +113,11 @@ def _ask_if_one_member(table: Table, position: int, by_cell: dict[str, Integers]
         elif label.role == "generation" or labels.names_plant(cell):
             roles[column] = "ignore"
         else:
-            roles[column] = "import"
+            roles[column] = "export" if column.follows_sun and not has_words else "import"
     table.survey(roles, is_table=False)
     problem = f"has {format_names(cells)}, which may be one member's series, or several members"
     proposal = {column.header: role for column, role in roles.items()}
-    remedy = "if they are members, call the column member"
+    remedy = "if they are members, " + ("set table = true" if is_json else "call the column member")
     table.ask(grid.location(position), problem, remedy, table=False, columns=proposal)
 
 

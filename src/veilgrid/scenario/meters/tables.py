@@ -16,8 +16,9 @@ from veilgrid.tables.diagnostics import format_names
 
 
 def with_settings(grid: Grid, sections: Sequence[Mapping[str, Any]]) -> tuple[Grid, FileSettings]:
-    """Return a table and its settings, which call a column without a header by its number."""
-    names = [header or f"column {number}" for number, header in enumerate(grid.header, 1)]
+    """Return a table and its settings, which call a column without its own header by a number."""
+    first = {header: n for n, header in reversed(list(enumerate(grid.header, 1))) if header}
+    names = [h if first.get(h) == n else f"column {n}" for n, h in enumerate(grid.header, 1)]
     settings = settings_of(sections, grid.file, names)
     pairs = zip(names, grid.header, strict=True)
     return replace(grid, header=[n if n in settings.columns else h for n, h in pairs]), settings

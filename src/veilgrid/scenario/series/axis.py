@@ -249,7 +249,9 @@ class RowTimes:
         if np.nanmax(walls, initial=-1.0) > DAY or np.isnan(walls).all():
             return np.where(walls > DAY, walls, np.nan)
         if np.isnan(period[0]):
-            advice = f"{TIME_ADVICE}, or date a single day with --from"
+            keys = f'date = "COLUMN", time = "{self._grid.header[self.position]}"'
+            setting = self._settings.advise(self._grid.file, keys)
+            advice = f"{TIME_ADVICE}, or date a single day with --from, or {setting}"
             raise InputError([replace(self._describe_unreadable([0]), advice=advice)])
         self.form = TimeForm.TIME_OF_DAY
         return on_first_day(walls, period[0])
@@ -597,7 +599,7 @@ def _ends_its_day(walls: Floats) -> NDArray[np.bool_]:
 
 def ragged_rows(grid: Grid, needed: int, rows: Integers, begins: Floats) -> list[Fault]:
     """Describe those of some rows that lack one of the first ``needed`` cells, or have too many."""
-    advice = "give every column one cell, and put a cell with a separator in quotes"
+    advice = "give every column a name and one cell, and put a cell with a separator in quotes"
     is_rare = len(grid.ragged) <= _UNREADABLE_SHARE_MAX * len(grid.rows)
     faults = []
     for index in np.flatnonzero(np.isin(rows, grid.misfits(needed)))[:1000]:
