@@ -114,10 +114,6 @@ def read_price_terms(
     elif not community_price and "price" not in rates:
         advice = f'give a price such as "0.12 {currency}/kWh", clearing, dynamic or mean'
         diagnostics.add_error("--community-price", "is missing", advice)
-    vat_percents = rates.get("vat_percent", np.array([vat_percent]))
-    if source.buy and source.buy.vat and np.isclose(vat_percents, 100 * source.buy.vat).any():
-        problem = f"ends with {100 * source.buy.vat:g} %, and the bill would add that VAT again"
-        diagnostics.add_error("--buy", problem, "leave the percentage out of the formula")
     raise_errors(diagnostics)
     for role, (option, single, dated) in _DATED.items():
         values = rates.get(role, np.array([options[role] or 0.0]))
