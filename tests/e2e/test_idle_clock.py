@@ -1,5 +1,6 @@
 """The clock of the other tests' timeouts stops for a busy process, and runs for an idle one."""
 
+import asyncio
 import subprocess
 import sys
 import time
@@ -7,7 +8,7 @@ import time
 import pytest
 
 from tests.support import idle_clock
-from tests.support.waiting import pause
+from tests.support.waiting import MOMENT_S, pause
 
 pytestmark = pytest.mark.usefixtures("idle_clock")
 
@@ -25,3 +26,13 @@ def test_the_clock_stops_while_a_child_computes_and_runs_again_afterwards() -> N
     assert 0 <= passed_s < 0.6 * real_s
     idle_clock.let_settle()
     assert idle_clock.now() > began_s + passed_s
+
+
+def test_a_loop_that_never_idles_fails_in_real_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def spin() -> None:
+        while True:
+            await asyncio.sleep(0)
+
+    monkeypatch.setattr(idle_clock, "TIMEOUT_S", MOMENT_S)
+    with pytest.raises(AssertionError, match="has not ended"):
+        idle_clock.run_on_idle_loop(spin())

@@ -171,8 +171,4 @@ async def refusal(node: Node) -> HandshakeFailed:
 
 
 def real(main: Coroutine[Any, Any, None]) -> None:
-    async def bounded() -> None:
-        async with asyncio.timeout(TIMEOUT_S):
-            await main
-
-    run_on_idle_loop(bounded())
+    run_on_idle_loop(main)

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 from unittest import mock
 
-from tests.support.waiting import wait_until
+from tests.support.waiting import TIMEOUT_S, wait_until
 from veilgrid.runtime.driver import Driver
 
 T = TypeVar("T")
@@ -177,13 +177,19 @@ def install() -> None:
 
 
 class _IdleSelector(selectors.DefaultSelector):
-    """A selector that adds up the waits in which nothing has arrived."""
+    """A selector that adds up the waits in which nothing has arrived, and ends a hanging test."""
 
     def __init__(self) -> None:
         super().__init__()
         self.now_s = time.monotonic()
+        self._deadline_s = self.now_s + TIMEOUT_S
+        self._has_failed = False
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        if time.monotonic() >= self._deadline_s and not self._has_failed:
+            self._has_failed = True  # The loop still has to cancel its tasks.
+            raise AssertionError(f"the test has not ended in {TIMEOUT_S:g} s of real time")
+        timeout = 1.0 if timeout is None else min(timeout, 1.0)
         events = super().select(timeout)
         if timeout and not events:
             self.now_s += timeout
