@@ -1,5 +1,6 @@
 """A deployment that is founded on a tariff with weekdays or months."""
 
+import shutil
 from dataclasses import replace
 
 import pytest
@@ -18,12 +19,15 @@ WEEKLY = (
 def test_a_weekly_tariff_gives_each_day_its_own_prices(run_init, tmp_path, options):  # noqa: F811
     (tmp_path / "street" / "tariff.csv").write_text(WEEKLY)
     run_init("--community-price", "mean", *options)
-    sources = read_inputs_file(tmp_path / "dso" / "inputs.toml")
-    typical = open_scenario(tmp_path / "dso" / "public")
+    shutil.rmtree(tmp_path / "street")
+    moved = (tmp_path / "dso").rename(tmp_path / "moved")
+    assert "./inputs:/grid/inputs:ro" in (moved / "compose.yaml").read_text()
+    sources = read_inputs_file(moved / "inputs.toml")
+    typical = open_scenario(moved / "public")
     for day, expected in (("05", {"buy": 320, "sell": 80}), ("06", {"buy": 180, "sell": 50})):
         horizon = replace(typical.horizon, start=f"2026-06-{day}T00:00:00+02:00")
         for name, price in expected.items():
-            reading = take_reading(getattr(sources, name), name, tmp_path, typical, horizon)
+            reading = take_reading(getattr(sources, name), name, moved, typical, horizon)
             assert reading.values[len(reading.values) // 2] == pytest.approx(price)
 
 

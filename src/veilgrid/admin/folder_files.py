@@ -111,22 +111,23 @@ def inputs_text(
     surcharge_per_kwh: float = 0.0,
     unit: str = "",
     vat_percent: float | None = None,
-    schedule: Path | None = None,
+    schedule: str = "",
 ) -> str:
     """Return a new ``inputs.toml`` that takes the purchase price from a file or URL.
 
     ``vat_percent`` is the VAT that its prices include, if that is known. ``schedule`` is the
-    scenario's tariff if that depends on the weekday or month. It is then read for each day.
+    deployment's copy of a tariff that depends on the weekday or month, relative to the new file.
     """
     buy = ["fixed = true"]
     sell = "fixed = true  # the scenario's feed-in tariff"
+    if prices not in ("", FIXED_TARIFF) and not prices.startswith(("http://", "https://")):
+        prices = str(Path(prices).absolute())
     if schedule:
-        sell = f"source = {toml_string(str(schedule.absolute()))}"
-        prices = str(schedule) if prices in ("", FIXED_TARIFF) else prices
+        sell = f"source = {toml_string(schedule)}"
+        prices = schedule if prices in ("", FIXED_TARIFF) else prices
     if prices != FIXED_TARIFF:
-        is_file = prices and not prices.startswith(("http://", "https://"))
         buy = [
-            f"source = {toml_string(str(Path(prices).absolute()) if is_file else prices)}",
+            f"source = {toml_string(prices)}",
             *([f"unit = {toml_string(unit)}"] if unit else []),
             *([] if vat_percent is None else [f"includes_vat_percent = {vat_percent}"]),
             "# Plans and bills use factor * published price + surcharge_per_kwh, net of VAT.",

@@ -106,6 +106,8 @@ class DeploymentSpec:
     inputs_text
         The text of ``inputs.toml``, which names the daily price feeds; empty if every day is
         planned with the same parameters.
+    price_files
+        The contents of the files that this text names inside the deployment, by relative path.
     services
         The keys of ``deployment.toml`` that turn real-time control and billing on, with their
         values.
@@ -134,6 +136,7 @@ class DeploymentSpec:
     inputs_for: InputsOfProcess | None = None
     requests: tuple[Path, ...] = ()
     inputs_text: str = ""
+    price_files: Mapping[str, bytes] = field(default_factory=dict)
     services: Mapping[str, object] = field(default_factory=dict)
     rules: Mapping[str, object] = field(default_factory=dict)
     contracts: bytes = b""
@@ -340,6 +343,9 @@ def _write_files(
         write_public(folder / PUBLIC_PARAMETERS_FILE, spec.encoded_parameters)
     if spec.inputs_text and spec.scenario_files_for is not None:
         write_public_scenario(folder, spec.scenario_files_for(()), spec.inputs_text)
+    for name, content in spec.price_files.items():
+        make_folder((folder / name).parent, mode=PRIVATE_FOLDER)
+        write_public(folder / name, content)
     if spec.contracts:
         write_public(folder / MEMBERS_FILE, spec.contracts)
     if spec.inputs_text:

@@ -446,8 +446,10 @@ def _create(
     if community_price:
         warnings += print_warnings(assumed_decisions(context, given, other_parties))
     surcharge_per_kwh = parse_amount(surcharge, "--surcharge", loaded.currency, per_kwh=True)
-    schedule = _tariff_schedule(Path(scenario), loaded) if has_daily_inputs else None
-    sources = inputs_text(prices, price_factor, surcharge_per_kwh, price_unit, price_vat, schedule)
+    price_files = _tariff_schedule(Path(scenario), loaded) if has_daily_inputs else {}
+    sources = inputs_text(
+        prices, price_factor, surcharge_per_kwh, price_unit, price_vat, next(iter(price_files), "")
+    )
     warnings += print_warnings(unstated_vat(sources, rules["vat_percent"] or 0.0))
     optional: dict[str, object] = {"replans": replans or None, "join_approvals": join_approvals}
     optional |= {"notice_days": notice_days, "contact": contact or None}
@@ -471,6 +473,7 @@ def _create(
         inputs_for=_inputs_of_processes(loaded, coordination),
         requests=requests,
         inputs_text=sources if has_daily_inputs else "",
+        price_files=price_files,
         services=services,
         rules={key: value for key, value in optional.items() if value is not None},
         contracts=rules["contracts"].read_bytes() if rules["contracts"] else b"",
@@ -493,8 +496,11 @@ def _create(
         _warn_small_groups(loaded)
     if community_price:
         _show_community(folder, loaded, has_price_source=prices not in ("", FIXED_TARIFF))
-    if schedule:
-        click.echo(f"Prices depend on the weekday or month, so {schedule} is read for each day.")
+    for copy in price_files:
+        click.echo(
+            f"Prices depend on the weekday or month, so the tariff has been copied to "
+            f"{folder / copy}. That copy is read for each day; edit it when the tariff changes."
+        )
     return 0
 
 
@@ -763,8 +769,8 @@ def _price_warnings(scenario: Scenario, services: dict[str, Any]) -> list[Findin
     return price_warnings(scenario.buy / 1e3, scenario.sell / 1e3, price, rule, fee, currency)
 
 
-def _tariff_schedule(folder: Path, scenario: Scenario) -> Path | None:
-    """Return the scenario's tariff file if its prices depend on the weekday or month.
+def _tariff_schedule(folder: Path, scenario: Scenario) -> dict[str, bytes]:
+    """Return a tariff file that depends on the weekday or month, by its path in the deployment.
 
     A deployment keeps only one day of the scenario, so the file has to be its source of prices.
 
@@ -775,7 +781,7 @@ def _tariff_schedule(folder: Path, scenario: Scenario) -> Path | None:
     """
     remark = next((own for own in scenario.remarks if isinstance(own, CalendarPrices)), None)
     if remark is None:
-        return None
+        return {}
     path = folder / remark.where
     source = Source(source=str(path.absolute()))
     expected: dict[Quantity, Floats] = {"buy": scenario.buy, "sell": scenario.sell}
@@ -788,7 +794,7 @@ def _tariff_schedule(folder: Path, scenario: Scenario) -> Path | None:
             )
             advice = "write the final prices into a CSV file, in columns such as buy [EUR/kWh] and "
             raise InputError([Finding(remark.where, problem, advice + "sell [EUR/kWh]")])
-    return path
+    return {f"inputs/tariff{path.suffix}": path.read_bytes()}
 
 
 def _default_scheme(*, needs_sealed: bool) -> str:
