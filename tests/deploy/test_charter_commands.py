@@ -134,6 +134,10 @@ def test_a_new_vat_warns_of_a_source_that_may_include_it(community: ChangingComm
     assert "bills will wait" in veilgrid("charter", "set", community.dso, "vat_percent=19")
 
 
+def test_a_new_vat_warns_that_a_fixed_tariff_must_be_net(community: ChangingCommunity) -> None:
+    assert "net prices" in veilgrid("charter", "set", community.dso, "vat_percent=19")
+
+
 def test_a_running_community_names_a_second_source(community: ChangingCommunity) -> None:
     first, second = "https://api.awattar.de/v1/marketdata", "https://api.energy-charts.info/price"
     keys = f"buy.source={first}", f"buy.second_source={second}"
@@ -154,6 +158,8 @@ def test_an_invalid_change_is_not_proposed(community: ChangingCommunity) -> None
         ("set", "zone=Europe/Rome"): "cannot change",
         ("set", "scheme=masked"): "a community always uses sealed",
         ("set", "buy.logged_vat_percent=19"): "give both",
+        ("set", "buy.logged_vat_from=2026-02-30"): "not a date",
+        ("set", "buy.logged_vat_from=2026-02-03"): "without a logged_vat_until",
         ("set", "buy.logged_vat_percent=31"): "cannot be",
         ("set", "register=x"): "is not a rule",
         ("set", "hosted_members=nowhere"): "no customer's bus",

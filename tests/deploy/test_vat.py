@@ -4,6 +4,7 @@ import json
 import re
 from collections.abc import Iterable
 from datetime import date, timedelta
+from types import SimpleNamespace
 
 import msgspec
 import numpy as np
@@ -13,7 +14,8 @@ from msgspec.structs import replace
 from tests.support.billing_service import PARTIES, SLOT_S, BillingService, buying_prices, horizon_of
 from tests.support.community import OPTIONS
 from veilgrid.admin.members.charter import checked_change, with_rules
-from veilgrid.community.billing import net_prices
+from veilgrid.community.billing import periods
+from veilgrid.community.billing.bill_messages import BillJob
 from veilgrid.community.daily.messages import Reading, ReadingVat
 from veilgrid.community.daily.prices import day_terms, inputs_topic, price_topic, prices_of
 from veilgrid.community.daily.reporter import SourceReporter
@@ -110,6 +112,36 @@ def follow_advice(street: BillingService, message: str) -> None:
     street.log.execute(PARTIES[0], Tick())
 
 
+def filled_in(message: str, percent: int, surcharge: float = SURCHARGE) -> str:
+    return message.replace("PERCENT", str(percent)).replace("SURCHARGE", str(surcharge))
+
+
+def state_vat(street: BillingService, percent: int) -> None:
+    keys = f"buy.logged_vat_percent={percent} buy.logged_vat_until={NEXT}"
+    keys += f" buy.logged_surcharge_per_kwh={SURCHARGE}"
+    follow_advice(street, f"`veilgrid charter set DIR {keys}`")
+
+
+def next_job(street: BillingService, day: date, previous: BillJob | None, plans=None) -> BillJob:
+    """Return the terms that follow the logged ones, for a party with these stored plans."""
+    previous = msgspec.msgpack.decode(msgspec.msgpack.encode(previous), type=BillJob | None)
+    directory = SimpleNamespace(installed=street.settings(PARTIES[0]), days=plans or {})
+    return periods.make_bill_job(street.log.state, directory, street.period(day), previous)
+
+
+def job_of_earlier_release(street: BillingService, day: date, plans=None) -> BillJob:
+    with pytest.MonkeyPatch.context() as earlier:
+        earlier.setattr(periods, "_without_vat", lambda _log, job: job)
+        return next_job(street, day, None, plans)
+
+
+def stored_plan(street: BillingService, prices: np.ndarray, estimated=()) -> dict:
+    inputs = SimpleNamespace(horizon=horizon_of(DAY), buy=1e3 * prices, sell=np.full(24, 80.0))
+    inputs.estimated = {"buy": estimated}
+    sites = [own for own in street.settings("operator").deployment.process if own.role == "site"]
+    return {DAY: SimpleNamespace(inputs=inputs, sites=sites)}
+
+
 def held_reason(street: BillingService, day: date = DAY) -> str:
     with pytest.raises(InputError) as error:
         street.job(day)
@@ -197,46 +229,87 @@ def test_the_vat_of_single_members_counts_once_too(street, keys):
     assert street.job(DAY).terms.buy == pytest.approx(NET)
 
 
-@pytest.mark.parametrize("keys", ["", STATED])
-def test_prices_of_an_earlier_release_are_judged_by_the_next_reading(street, keys):
+@pytest.mark.parametrize("keys", ["", STATED, "factor = 0.8333\n"])
+def test_prices_of_an_earlier_release_wait_for_the_charter_whatever_is_read_next(street, keys):
     found(street, EVCC + keys)
     report_as_earlier_release(street, GROSS)
-    assert "until the next gate closure" in held_reason(street)
     close_gate(street, NEXT)
-    follow_advice(street, held_reason(street))
+    assert "earlier release" in held_reason(street)
+    follow_advice(street, filled_in(held_reason(street), 20))
     assert street.job(DAY).terms.buy == pytest.approx(NET)
 
 
-@pytest.mark.parametrize(
-    ("url", "note"),
-    [
-        ("https://web-api.tp.entsoe.eu/api", ""),
-        (
-            "http://ha.test/api/states/sensor.nordpool_kwh_at_eur_3_10_02",
-            "the Nord Pool sensor of the buy prices includes 20 % VAT, which is removed",
-        ),
-    ],
-)
-def test_net_prices_of_an_earlier_release_stay_as_they_are(street, url, note):
-    found(street, f'[buy]\nsource = "{url}"\n')
+def test_a_statement_needs_no_later_reading_and_no_surcharge(street):
+    found(street, EVCC)
+    report_as_earlier_release(street, 1.2 * NET)
+    keys = f"buy.logged_vat_percent=20 buy.logged_vat_until={DAY}"
+    follow_advice(street, f"`veilgrid charter set DIR {keys}`")
+    assert street.job(DAY).terms.buy == pytest.approx(NET)
+
+
+def test_prices_from_which_an_earlier_release_has_removed_the_vat_stay_as_they_are(street):
+    found(street, EVCC)
+    note = "the Nord Pool sensor of the buy prices includes 20 % VAT, which is removed"
     report_as_earlier_release(street, NET, note)
-    close_gate(street, NEXT)
     assert street.job(DAY).terms.buy == pytest.approx(NET)
 
 
-def test_a_later_reading_of_the_operator_changes_no_decided_price(street):
+@pytest.mark.parametrize("origin", ["reading", "estimate", "before the log", "founding day"])
+def test_each_correction_follows_the_latest_started_statement(street, origin):
+    day, plans = NEXT if origin == "estimate" else DAY, None
+    if origin in ("reading", "estimate"):
+        found(street, EVCC)
+        report_as_earlier_release(street, GROSS)
+    else:
+        found(street, EVCC, NEXT if origin == "founding day" else NEXT + timedelta(1))
+        plans = stored_plan(street, GROSS)
+    job = job_of_earlier_release(street, day, plans)
+    assert job.terms.buy == pytest.approx(GROSS)
+    with pytest.raises(InputError, match="earlier release"):
+        next_job(street, day, job)
+    for percent, prices in ((0, GROSS), (20, NET), (0, GROSS), (20, NET)):
+        state_vat(street, percent)
+        job = next_job(street, day, job)
+        assert job.terms.buy == pytest.approx(prices)
+        assert ("included 20 % VAT" in str(job.warnings)) == bool(percent)
+    assert next_job(street, day, None, plans).terms.buy == job.terms.buy
+    approve_advice(street, "`veilgrid charter set DIR buy.logged_vat_percent=10`")
+    assert next_job(street, day, job) == job
+
+
+def test_the_estimated_first_day_of_a_new_community_is_not_held(street):
+    found(street, EVCC + STATED)
+    typical = np.array(street.job(DAY).terms.buy)
+    plans = stored_plan(street, typical, estimated=tuple(range(24)))
+    assert next_job(street, DAY, None, plans).terms.buy == pytest.approx(typical)
+
+
+def test_the_advice_for_later_days_overrides_no_earlier_statement(street):
     found(street, EVCC)
     report_as_earlier_release(street, NET)
-    street.set_clock(DAY, 14)
+    follow_advice(street, filled_in(held_reason(street), 0))
+    later = DAY + timedelta(4)
+    street.set_clock(later - timedelta(1), 14)
     street.log.execute(PARTIES[0], Tick())
-    report_with_vat(street, NEXT, ReadingVat(100.0))
+    report_with_vat(street, later, ReadingVat(None))
+    follow_advice(street, held_reason(street, later))
+    assert street.job(later).terms.buy == pytest.approx(NET / 1.2, abs=1e-6)
+    assert street.job(DAY).terms.buy == pytest.approx(NET)
+
+
+@pytest.mark.parametrize("percent", [None, 30.1, 100.0])
+def test_a_charter_settles_a_rate_that_the_operator_omits_or_overstates(street, percent):
+    found(street, EVCC)
+    report_with_vat(street, DAY, ReadingVat(percent))
     assert "may include VAT" in held_reason(street)
+    state_vat(street, 0)
+    assert street.job(DAY).terms.buy == pytest.approx(NET)
 
 
 @pytest.mark.parametrize("surcharge_per_kwh", [-50.0, 50.0])
 def test_a_stated_surcharge_leads_to_no_price_beyond_the_known_ones(street, surcharge_per_kwh):
     found(street, EVCC)
-    report_with_vat(street, DAY, ReadingVat(100.0, surcharge_per_kwh))
+    report_with_vat(street, DAY, ReadingVat(30.0, surcharge_per_kwh))
     typical = day_terms(street.log.state, str(DAY)).typical
     assert np.abs(street.job(DAY).terms.buy).max() <= max(NET.max(), max(typical.buy) / 1e3) + 1e-6
 
@@ -246,7 +319,7 @@ def test_a_correction_refunds_the_vat_that_an_earlier_release_has_added_again(st
     close_gate(street, DAY)
     street.bill_monthly_after(DAY)
     with monkeypatch.context() as earlier:
-        earlier.setattr(net_prices.VatRemoval, "net_reading", lambda *arguments: arguments[-1])
+        earlier.setattr(periods, "_without_vat", lambda _log, job: job)
         run_first_slot(street)
     street.run_slot(DAY, 1)
     follow_advice(street, street.statuses()[str(DAY)].detail)

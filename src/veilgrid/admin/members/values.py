@@ -1,6 +1,7 @@
 """Parse the files and the amounts of a charter into the values that the log stores [log 2]."""
 
 from collections.abc import Callable, Mapping
+from datetime import date
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -91,6 +92,15 @@ def read_sources(deployment: DeploymentFile, files: Mapping[str, bytes]) -> Sour
         if (source.logged_vat_percent is None) == bool(source.logged_vat_until):
             problem = "has only one of logged_vat_percent and logged_vat_until"
             raise InputError([Finding(f"{INPUTS_FILE}, [{quantity}]", problem, "give both")])
+        for day in filter(None, (source.logged_vat_from, source.logged_vat_until)):
+            try:
+                date.fromisoformat(day)
+            except ValueError:
+                where = f"{INPUTS_FILE}, [{quantity}]"
+                raise InputError([Finding(where, f"has {day}, which is not a date")]) from None
+        if source.logged_vat_from > source.logged_vat_until:
+            problem = "has a logged_vat_from without a logged_vat_until on or after it"
+            raise InputError([Finding(f"{INPUTS_FILE}, [{quantity}]", problem)])
         # The list of well-known services changes between releases.
         config = replace(config, **{quantity: replace(source, public=source.is_public)})
     return Sources(config, tuple(warnings))

@@ -439,6 +439,10 @@ def _check_vat(host: Host, old: Charter, new: Charter) -> None:
             private = [name for name in PRICES if not getattr(own, name).is_public]
             config = msgspec.structs.replace(config, **{n: getattr(own, n) for n in private})
     print_warnings(unknown_vat(config, vat_percent))
+    if vat_percent and not old.deployment.vat_percent and not config.buy.source:
+        problem = f"gives the buying prices, to which bills will add {vat_percent:g} % VAT"
+        advice = "if it includes VAT, put net prices into public/ and run `charter propose`"
+        print_warnings([Finding("the typical day's tariff", problem, advice)])
 
 
 def _propose_successor(

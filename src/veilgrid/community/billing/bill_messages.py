@@ -41,6 +41,10 @@ class Account(msgspec.Struct, frozen=True):
     power_kw: float | None = None
 
 
+StoredPrices = dict[str, dict[str, tuple[float | None, ...]]]
+"""Prices per kWh from plans that predate the log, by day and quantity; None marks the log's own."""
+
+
 class BillJob(msgspec.Struct, frozen=True, kw_only=True):
     """The public inputs of a slot.
 
@@ -56,6 +60,9 @@ class BillJob(msgspec.Struct, frozen=True, kw_only=True):
         The days whose final prices a later slot uses, if the log has them by then.
     warnings
         The assumptions in the terms, such as estimated prices.
+    stored_prices
+        The prices that the log lacks, before any VAT was removed. It is encoded only if the terms
+        have had VAT removed, so that a correction can apply another rate.
     """
 
     terms: BillingTerms
@@ -65,6 +72,7 @@ class BillJob(msgspec.Struct, frozen=True, kw_only=True):
     allows_partial_files: bool = False
     estimated_days: tuple[str, ...] = ()
     warnings: tuple[Finding, ...] = ()
+    stored_prices: StoredPrices | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def degree(self) -> int:

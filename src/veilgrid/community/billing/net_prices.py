@@ -5,14 +5,14 @@ and the operator alone must not change it. Unknown VAT is therefore settled by a
 with the approvals and the notice of any other.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
 from veilgrid.community.daily.charter_values import stored_values, values_on
 from veilgrid.community.daily.messages import Reading, ReadingVat
 from veilgrid.community.daily.prices import PRICES, day_terms, logged_readings
-from veilgrid.community.daily.sources import Quantity, Source
+from veilgrid.community.daily.sources import LOGGED_VAT_PERCENT_MAX, Quantity, Source
 from veilgrid.community.daily.vat import reading_vat, removal_note
 from veilgrid.community.deployment_file import INPUTS_FILE
 from veilgrid.community.log.view import LogState, add_days
@@ -37,8 +37,13 @@ class VatRemoval:
         self.is_needed = self._vat_percent > 0.0 or has_own_rates
         self._removed: dict[tuple[Quantity, float], set[str]] = {}
 
+    @property
+    def has_removed(self) -> bool:
+        """Whether VAT has been removed from any price so far."""
+        return bool(self._removed)
+
     def net_reading(self, day: str, quantity: Quantity, reading: Reading) -> Reading:
-        """Return a day's reading without VAT, if the bill adds VAT.
+        """Return a logged reading without VAT, if the bill adds VAT.
 
         Raises
         ------
@@ -47,24 +52,27 @@ class VatRemoval:
         """
         if not self.is_needed or all(value is None for value in reading.values):
             return reading
-        vat = self._logged_vat(day, quantity, reading)
-        percent = None if vat is None else vat.percent
-        if percent is None:
-            percent = self._declared_percent(day, quantity)
-        if percent == 0.0:
-            return reading
-        if vat is None:
+        vat = self._recorded_vat(day, quantity, reading)
+        if vat is not None and vat.percent is not None and vat.percent <= LOGGED_VAT_PERCENT_MAX:
+            return self._remove(day, quantity, reading, vat.percent, vat.surcharge_per_kwh)
+        statement = self._statement_on(day, quantity)
+        if statement is None and vat is None:
             raise InputError([self._unrecorded_error(day, quantity)])
-        if percent is None:
+        if statement is None:
             raise InputError([self._unknown_error(day, quantity)])
-        self._removed.setdefault((quantity, percent), set()).add(day)
-        surcharge = self._bounded_surcharge(day, reading, vat)
-        divisor = 1.0 + percent / 100.0
-        values = tuple(
-            None if value is None else (value - surcharge) / divisor + surcharge
-            for value in reading.values
-        )
-        return replace(reading, values=values)
+        surcharge = statement.logged_surcharge_per_kwh if vat is None else vat.surcharge_per_kwh
+        return self._remove(day, quantity, reading, statement.logged_vat_percent, surcharge)
+
+    def net_stored(self, day: str, quantity: Quantity, reading: Reading) -> Reading:
+        """Return the prices of a plan from before the log without VAT; raises as `net_reading`."""
+        if all(value is None for value in reading.values):
+            return reading
+        if (statement := self._statement_on(day, quantity)) is not None:
+            surcharge = statement.logged_surcharge_per_kwh
+            return self._remove(day, quantity, reading, statement.logged_vat_percent, surcharge)
+        if not self._was_founded_net(quantity):
+            raise InputError([self._unrecorded_error(day, quantity)])
+        return reading
 
     def changes_day(self, day: str) -> bool:
         """Return whether the log has prices of a day that include VAT; raises as `net_reading`."""
@@ -77,9 +85,9 @@ class VatRemoval:
         ]
         return any(changes)
 
-    def remarks(self) -> list[Finding]:
-        """Return a remark on each rate that has been removed."""
-        return [
+    def with_remarks(self, warnings: Sequence[Finding]) -> tuple[Finding, ...]:
+        """Return some terms' warnings with a remark on each removed rate, and on no other."""
+        remarks = [
             Finding(
                 f"the {quantity} prices",
                 f"included {percent:g} % VAT on {len(days)} day(s) from {min(days)} to "
@@ -87,8 +95,30 @@ class VatRemoval:
             )
             for (quantity, percent), days in sorted(self._removed.items())
         ]
+        subjects = [f"the {quantity} prices" for quantity in PRICES]
+        kept = [own for own in warnings if own in remarks or own.where not in subjects]
+        return (*kept, *(remark for remark in remarks if remark not in kept))
 
-    def _bounded_surcharge(self, day: str, reading: Reading, vat: ReadingVat) -> float:
+    def _remove(
+        self,
+        day: str,
+        quantity: Quantity,
+        reading: Reading,
+        percent: float | None,
+        surcharge_per_kwh: float,
+    ) -> Reading:
+        if not percent:
+            return reading
+        self._removed.setdefault((quantity, percent), set()).add(day)
+        surcharge = self._bounded_surcharge(day, reading, surcharge_per_kwh)
+        divisor = 1.0 + percent / 100.0
+        values = tuple(
+            None if value is None else (value - surcharge) / divisor + surcharge
+            for value in reading.values
+        )
+        return replace(reading, values=values)
+
+    def _bounded_surcharge(self, day: str, reading: Reading, surcharge_per_kwh: float) -> float:
         """Return the surcharge per MWh, at most as large as the logged and the typical prices.
 
         A net price lies between the logged one and the surcharge, which only the operator knows.
@@ -96,49 +126,53 @@ class VatRemoval:
         typical = day_terms(self._log, day).typical
         prices = (*reading.values, *typical.buy, *typical.sell)
         limit = max(abs(float(price)) for price in prices if price is not None)
-        return max(-limit, min(1e3 * vat.surcharge_per_kwh, limit))
+        return max(-limit, min(1e3 * surcharge_per_kwh, limit))
 
-    def _logged_vat(self, day: str, quantity: Quantity, reading: Reading) -> ReadingVat | None:
-        """Return what the log knows of a reading's VAT; None until the operator has said that."""
+    def _recorded_vat(self, day: str, quantity: Quantity, reading: Reading) -> ReadingVat | None:
+        """Return what was recorded of a reading's VAT; None if an earlier release has read it."""
         source = day_terms(self._log, day).source(quantity)
         if source.is_public or not source.source:
             return reading_vat(source, self._log.charter_on(day).deployment.vat_percent)
         if isinstance(reading.vat, ReadingVat):
             return reading.vat
-        # An earlier release has read it. It removed only a sensor's VAT, and then with a note.
+        # Earlier releases removed only a sensor's VAT, and then with a note.
         if any(note.startswith(removal_note(quantity)) for note in reading.notes):
             return ReadingVat(0.0)
-        vat = next(self._later_statements(day, quantity), None)
-        if vat is None or (vat.percent == 0.0 and not vat.was_removed):
-            return vat
-        # Only a charter can name a rate afterwards, because that changes decided prices.
-        return replace(vat, percent=None)
+        return None
 
-    def _later_statements(self, day: str, quantity: Quantity) -> Iterator[ReadingVat]:
-        last_day = self._log.next_open_day
-        while day <= last_day:
-            for reading in logged_readings(self._log, day, quantity):
-                if isinstance(reading.vat, ReadingVat):
-                    yield reading.vat
-            day = add_days(day, 1)
+    def _was_founded_net(self, quantity: Quantity) -> bool:
+        """Return whether the log began with no source, or with a market feed that has no VAT."""
+        day = self._log.founded_day
+        source = day_terms(self._log, day).source(quantity)
+        if source.source and (not source.is_well_known or source.includes_vat_percent):
+            return False
+        return reading_vat(source, self._log.charter_on(day).deployment.vat_percent).percent == 0.0
 
-    def _declared_percent(self, day: str, quantity: Quantity) -> float | None:
-        """Return the first statement of a charter about a day, or raise until that one starts."""
+    def _statements(self, quantity: Quantity) -> Iterator[tuple[str, Source]]:
+        """Yield the start and the source of each charter that states a logged VAT, oldest first."""
         for index, enacted in enumerate(self._log.charters):
             if (values := stored_values(self._log, index)) is None:
                 continue
             source: Source = getattr(values.sources.config, quantity)
-            if day > source.logged_vat_until:
-                continue
-            if enacted.start_day > self._log.today:
-                problem = f"wait for the charter that states their VAT, from {enacted.start_day} on"
-                raise InputError([Finding(f"the {quantity} prices of {day}", problem)])
-            return source.logged_vat_percent
-        return None
+            if source.logged_vat_until:
+                yield enacted.start_day, source
+
+    def _statement_on(self, day: str, quantity: Quantity) -> Source | None:
+        """Return the latest started statement about a day, or raise until the first one starts."""
+        covering = [
+            (start_day, source)
+            for start_day, source in self._statements(quantity)
+            if source.logged_vat_from <= day <= source.logged_vat_until
+        ]
+        started = [source for start_day, source in covering if start_day <= self._log.today]
+        if covering and not started:
+            problem = f"wait for the charter that states their VAT, from {covering[0][0]} on"
+            raise InputError([Finding(f"the {quantity} prices of {day}", problem)])
+        return started[-1] if started else None
 
     def _unknown_error(self, day: str, quantity: Quantity) -> Finding:
         rate = f"{self._vat_percent:g}" if self._vat_percent else "PERCENT"
-        keys = self._statement(quantity, rate)
+        keys = self._advised_keys(day, quantity, rate)
         first_step = ""
         source = day_terms(self._log, self._log.next_open_day).source(quantity)
         if source.is_public and reading_vat(source, self._vat_percent).percent is None:
@@ -155,15 +189,29 @@ class VatRemoval:
         )
 
     def _unrecorded_error(self, day: str, quantity: Quantity) -> Finding:
+        keys = self._advised_keys(day, quantity, "PERCENT")
         return Finding(
             f"the {quantity} prices of {day}",
             "were read by an earlier release, which did not record whether they include VAT",
-            "keep the operator's process running until the next gate closure, or have `veilgrid "
-            f"charter set DIR {self._statement(quantity, '0')}` approved if they are net",
+            f"have `veilgrid charter set DIR {keys} {quantity}.logged_surcharge_per_kwh=SURCHARGE` "
+            "approved; give the rate that they include, or 0 if they are net, and the "
+            "surcharge_per_kwh with which they were read",
         )
 
-    def _statement(self, quantity: Quantity, rate: str) -> str:
-        """Return the keys that cover all days before a charter that is approved today starts."""
-        notice_days = self._log.charter_on(self._log.today).deployment.notice_days
-        last_day = add_days(self._log.next_open_day, notice_days)
-        return f"{quantity}.logged_vat_percent={rate} {quantity}.logged_vat_until={last_day}"
+    def _advised_keys(self, day: str, quantity: Quantity, rate: str) -> str:
+        """Return the keys of a statement about a day that overrides no other statement.
+
+        It reaches at most to the start of a charter that is approved today.
+        """
+        log = self._log
+        stated = [source for _, source in self._statements(quantity)]
+        first_days = [add_days(s.logged_vat_until, 1) for s in stated if s.logged_vat_until < day]
+        if day >= log.founded_day and self._was_founded_net(quantity):
+            first_days.append(log.founded_day)
+        last_days = [add_days(s.logged_vat_from, -1) for s in stated if s.logged_vat_from > day]
+        notice_days = log.charter_on(log.today).deployment.notice_days
+        last_days.append(add_days(log.next_open_day, notice_days))
+        keys = [f"logged_vat_percent={rate}", f"logged_vat_until={min(last_days)}"]
+        if first_days or stated:
+            keys.insert(1, f"logged_vat_from={max(first_days, default='')}")
+        return " ".join(f"{quantity}.{key}" for key in keys)

@@ -16,7 +16,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from veilgrid.billing.terms import PRICE_DECIMALS, BillingTerms, Member
-from veilgrid.community.billing.bill_messages import SLOT_COUNT, Account, BillJob
+from veilgrid.community.billing.bill_messages import SLOT_COUNT, Account, BillJob, StoredPrices
 from veilgrid.community.billing.contracts import load_contracts, with_contracts
 from veilgrid.community.billing.member_details import with_member_details
 from veilgrid.community.billing.net_prices import VatRemoval
@@ -25,7 +25,14 @@ from veilgrid.community.daily.billing_rules import billing_rules, billing_settin
 from veilgrid.community.daily.calendar import horizon_on, source_intervals
 from veilgrid.community.daily.charter_values import amount_texts, stored_values, values_on
 from veilgrid.community.daily.messages import Reading
-from veilgrid.community.daily.prices import PRICES, Series, day_terms, prices_of
+from veilgrid.community.daily.prices import (
+    PRICES,
+    Conversion,
+    Series,
+    day_terms,
+    prices_of,
+    unchanged,
+)
 from veilgrid.community.deployment_file import MEMBERS_FILE, SHARES_FILE
 from veilgrid.community.directory import Directory, member_buses
 from veilgrid.community.flexibility.requests import with_credit
@@ -149,7 +156,8 @@ def make_bill_job(
     """Return the terms of a period's next slot; ``previous`` are those of the slot before.
 
     Days before the founding of the log come from the stored daily inputs. A correction keeps the
-    terms, except for prices that have become final, amended members and replaced parties.
+    terms, except for prices that have become final or net of VAT, amended members and replaced
+    parties.
 
     Raises
     ------
@@ -159,7 +167,7 @@ def make_bill_job(
     """
     log = with_old_values(directory.installed, log)
     job = _with_final_prices(log, previous) if previous else _first_job(log, directory, period)
-    job = with_member_details(log, job)
+    job = with_member_details(log, _without_vat(log, job))
     charter = log.charter_on(log.today)
     keys = {NodeId(party.node): bytes.fromhex(party.verify_key) for party in charter.parties}
     parties = list(keys)
@@ -177,8 +185,7 @@ def make_bill_job(
 def _first_job(log: LogState, directory: Directory, period: Period) -> BillJob:
     where, diagnostics = f"billing period from {period.label}", Diagnostics()
     start = first_billed_day(log, directory, date.fromisoformat(log.today))
-    vat = VatRemoval(log, str(period.end - timedelta(1)))
-    days = {day: _prices_of(log, directory, day, vat) for day in period.days() if day >= start}
+    days = {day: _prices_of(log, directory, day) for day in period.days() if day >= start}
     if not days:
         raise InputError([Finding(where, "has no published prices", _MANUAL_BILLING_ADVICE)])
     first, last = days[min(days)].horizon, days[max(days)].horizon
@@ -227,7 +234,7 @@ def _first_job(log: LogState, directory: Directory, period: Period) -> BillJob:
     job = BillJob(terms=terms, accounts=accounts, allows_partial_files=is_partial)
     job = with_contracts(values, job, diagnostics)
     late = tuple(str(d) for d, own in days.items() if own.problem and str(d) >= log.founded_day)
-    return replace(job, estimated_days=late, warnings=(*diagnostics.warnings, *vat.remarks()))
+    return replace(job, estimated_days=late, warnings=tuple(diagnostics.warnings))
 
 
 def _by_name(accounts: Sequence[Account]) -> dict[str, Account]:
@@ -254,10 +261,10 @@ def _accounts_on(
     ]
 
 
-def _prices_of(log: LogState, directory: Directory, day: date, vat: VatRemoval) -> _Prices:
+def _prices_of(log: LogState, directory: Directory, day: date) -> _Prices:
     """Return a day's prices from the log; before that, those of its plan or of an earlier one."""
     if str(day) >= log.founded_day:
-        prices = _logged_prices(log, day, vat)
+        prices = _logged_prices(log, day)
         if (
             prices.problem != _ESTIMATED
             or day not in directory.days
@@ -269,9 +276,7 @@ def _prices_of(log: LogState, directory: Directory, day: date, vat: VatRemoval) 
         problem = f"has no published prices, and neither have the {MISSED_DAYS_MAX} days before it"
         raise InputError([Finding(str(day), problem, "bill its period with `veilgrid bill`")])
     inputs = directory.days[earlier].inputs
-    planned = (Reading(values=own, notes=inputs.warnings) for own in (inputs.buy, inputs.sell))
-    pairs = zip(PRICES, planned, strict=True)
-    values = np.array([vat.net_reading(str(earlier), *pair).values for pair in pairs])
+    values = np.array([inputs.buy, inputs.sell])
     if earlier == day:
         return _Prices(inputs.horizon, values, _ESTIMATED * any(inputs.estimated.values()))
     horizon = horizon_on(inputs.horizon, str(day), log.charter_on(str(day)).deployment.zone)
@@ -279,13 +284,13 @@ def _prices_of(log: LogState, directory: Directory, day: date, vat: VatRemoval) 
     return _Prices(horizon, values[:, source_intervals(inputs.horizon, horizon)], problem)
 
 
-def _logged_prices(log: LogState, day: date, vat: VatRemoval) -> _Prices:
-    series = _plausible_prices(log, str(day), vat)
+def _logged_prices(log: LogState, day: date) -> _Prices:
+    series = _plausible_prices(log, str(day))
     problem = "; ".join(dict.fromkeys(warning for own in series for warning in own.warnings))
     return _Prices(day_terms(log, str(day)).horizon, np.array([s.values for s in series]), problem)
 
 
-def _plausible_prices(log: LogState, day: str, vat: VatRemoval) -> list[Series]:
+def _plausible_prices(log: LogState, day: str, convert: Conversion = unchanged) -> list[Series]:
     """Return a day's buying and selling prices, with typical ones in place of absurd ones.
 
     The log's prices cannot be changed, and an absurd one would overflow every attempt at the bill.
@@ -295,9 +300,7 @@ def _plausible_prices(log: LogState, day: str, vat: VatRemoval) -> list[Series]:
     typical = np.array([terms.typical.buy, terms.typical.sell])[:, intervals]
     limit = _PRICE_FACTOR_MAX * max(np.abs(typical).max(), 1e3)
     for quantity, fallback in zip(PRICES, typical, strict=True):
-        values, estimated, _ = prices_of(
-            log, PlanningRun(0.0, day), quantity, convert=vat.net_reading
-        )
+        values, estimated, _ = prices_of(log, PlanningRun(0.0, day), quantity, convert=convert)
         absurd = np.flatnonzero(is_absurd := np.abs(values) > limit).tolist()
         warning = (
             f"has {len(absurd)} {quantity} price(s) beyond {limit / 1e3:g} per kWh, "
@@ -310,32 +313,92 @@ def _plausible_prices(log: LogState, day: str, vat: VatRemoval) -> list[Series]:
 
 
 def _with_final_prices(log: LogState, job: BillJob) -> BillJob:
-    """Replace the estimated prices of some terms by those that the log has decided since.
-
-    If the bill adds VAT, all days are looked at: an earlier release may have left VAT in them.
-    """
+    """Replace the estimated prices of some terms by those that the log has decided since."""
     buy, sell, final = list(job.terms.buy), list(job.terms.sell), []
-    days = [str(day) for day in day_horizons(job.terms.horizon)]
-    vat = VatRemoval(log, days[-1])
-    for day in days:
-        is_estimated = day in job.estimated_days
-        if not is_estimated and not vat.changes_day(day):
-            continue
+    for day in job.estimated_days:
         start = interval_at(job.terms.horizon, day_terms(log, day).horizon)
-        series = _plausible_prices(log, day, vat)
+        series = _plausible_prices(log, day)
         known = _per_kwh(np.array([own.values for own in series]))
         for prices, values, own in zip((buy, sell), known, series, strict=True):
             for interval in set(range(len(values))).difference(own.estimated):
                 prices[start + interval] = values[interval]
-        if is_estimated and not any(own.estimated for own in series):
+        if not any(own.estimated for own in series):
             final.append(day)
-    kept = [warning for warning in job.warnings if warning.where not in final]
     return replace(
         job,
         terms=replace(job.terms, buy=tuple(buy), sell=tuple(sell)),
         estimated_days=tuple(day for day in job.estimated_days if day not in final),
-        warnings=(*kept, *(remark for remark in vat.remarks() if remark not in kept)),
+        warnings=tuple(warning for warning in job.warnings if warning.where not in final),
     )
+
+
+def _without_vat(log: LogState, job: BillJob) -> BillJob:
+    """Derive all prices of some terms again, net of VAT, if the bill adds VAT.
+
+    The slot before may have left VAT in any price, also in an estimate, or removed a wrong rate.
+    """
+    horizons = day_horizons(job.terms.horizon)
+    vat = VatRemoval(log, str(max(horizons)))
+    if not vat.is_needed:
+        return job
+    stored = job.stored_prices if isinstance(job.stored_prices, dict) else _stored_prices(log, job)
+    prices = np.array([job.terms.buy, job.terms.sell])
+    for day_date, horizon in horizons.items():
+        day = str(day_date)
+        start = interval_at(job.terms.horizon, horizon)
+        lacking: list[Sequence[int]] = [range(horizon.interval_count)] * len(PRICES)
+        if day >= log.founded_day:
+            series = _plausible_prices(log, day, vat.net_reading)
+            logged = _per_kwh(np.array([own.values for own in series]))
+            prices[:, start : start + horizon.interval_count] = logged
+            lacking = [own.estimated for own in series]
+        if day not in stored:
+            continue
+        for row, quantity in enumerate(PRICES):
+            gross = tuple(
+                1e3 * value if value is not None and interval in lacking[row] else None
+                for interval, value in enumerate(stored[day][quantity])
+            )
+            net = vat.net_stored(day, quantity, Reading(values=gross))
+            for interval, value in enumerate(net.values):
+                if value is not None:
+                    prices[row, start + interval] = round(value / 1e3, PRICE_DECIMALS)
+    buy, sell = prices.tolist()
+    return replace(
+        job,
+        terms=replace(job.terms, buy=tuple(buy), sell=tuple(sell)),
+        warnings=vat.with_remarks(job.warnings),
+        stored_prices=stored if vat.has_removed else job.stored_prices,
+    )
+
+
+def _stored_prices(log: LogState, job: BillJob) -> StoredPrices:
+    """Return the prices that terms with no VAT removed have taken from plans before the log.
+
+    They follow from the terms, because a party deletes old plans and a new party never had them.
+    """
+    stored: StoredPrices = {}
+    for day_date, horizon in day_horizons(job.terms.horizon).items():
+        day = str(day_date)
+        if day > add_days(log.founded_day, 1):
+            break
+        start = interval_at(job.terms.horizon, horizon)
+        stored[day] = {}
+        for quantity, prices in zip(PRICES, (job.terms.buy, job.terms.sell), strict=True):
+            stored[day][quantity] = prices[start : start + horizon.interval_count]
+        if day not in job.estimated_days:
+            continue
+        # On its first two days, the log estimates from the typical day or from its first day.
+        terms = day_terms(log, day)
+        intervals = source_intervals(terms.typical.horizon, terms.horizon)
+        typical = _per_kwh(np.array([terms.typical.buy, terms.typical.sell])[:, intervals])
+        logged = _per_kwh(np.array([own.values for own in _plausible_prices(log, day)]))
+        for row, quantity in enumerate(PRICES):
+            stored[day][quantity] = tuple(
+                None if price in (typical[row][interval], logged[row][interval]) else price
+                for interval, price in enumerate(stored[day][quantity])
+            )
+    return stored
 
 
 def _per_kwh(prices: Floats) -> list[tuple[float, ...]]:

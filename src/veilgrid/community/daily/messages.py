@@ -74,13 +74,10 @@ class ReadingVat(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         The VAT that they still include; None if that is unknown.
     surcharge_per_kwh
         The part of each price that is net of VAT in any case. It is stated only where VAT matters.
-    was_removed
-        Whether the source gives prices with VAT, which has been removed from these.
     """
 
     percent: Annotated[float, msgspec.Meta(ge=0.0, le=100.0)] | None
     surcharge_per_kwh: Annotated[float, msgspec.Meta(ge=-1e6, le=1e6)] = 0.0
-    was_removed: bool = False
 
 
 class Reading(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -150,7 +150,8 @@ def combine_readings(readings: Iterable[Reading], horizon: Horizon) -> Floats:
     return values
 
 
-def _unchanged(_day: str, _quantity: Quantity, reading: Reading) -> Reading:
+def unchanged(_day: str, _quantity: Quantity, reading: Reading) -> Reading:
+    """Return a reading as it is; this is the default `Conversion`."""
     return reading
 
 
@@ -159,7 +160,7 @@ def prices_of(
     run: PlanningRun,
     quantity: Quantity,
     at: int | None = None,
-    convert: Conversion = _unchanged,
+    convert: Conversion = unchanged,
 ) -> Series:
     """Return the prices of a run's day; gaps are estimated, and named in a warning."""
     terms = day_terms(state, run.day)

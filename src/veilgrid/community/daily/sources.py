@@ -10,8 +10,14 @@ Quantity = Literal["buy", "sell", "limit"]
 QUANTITIES: Final[tuple[Quantity, ...]] = ("buy", "sell", "limit")
 OPERATOR_SOURCE: Final = "operator"
 """Stands in the charter for a source that only the operator can read."""
-CHARTER_KEYS: Final = ("min_kw", "logged_vat_percent", "logged_vat_until")
+CHARTER_KEYS: Final = (
+    *("min_kw", "logged_vat_percent", "logged_vat_from", "logged_vat_until"),
+    "logged_surcharge_per_kwh",
+)
 """The keys that the charter holds for such a source too."""
+LOGGED_VAT_PERCENT_MAX: Final = 30.0
+"""The highest rate that a bill removes from a logged price."""
+_DAY_OR_EMPTY: Final = r"^(\d{4}-\d\d-\d\d)?$"
 URL_SCHEMES: Final = ("http://", "https://")
 _PUBLIC_HOSTS: Final = (
     *("api.awattar.at", "api.awattar.de", "api.energy-charts.info"),
@@ -41,9 +47,12 @@ class Source(
         Each value is multiplied by the factor, and the surcharge is then added to prices.
     includes_vat_percent
         The VAT that the source's prices include. It is removed if bills add VAT.
-    logged_vat_percent, logged_vat_until
-        The VAT in the prices that were read without such a statement, and the last day of those
-        prices, as in "2026-11-10". They release a bill that is held, and are always in the charter.
+    logged_vat_percent, logged_vat_from, logged_vat_until
+        The VAT in the prices that were read without such a statement, and the first (optional) and
+        last day of those prices, as in "2026-11-10". They release a bill that is held, and are
+        always in the charter.
+    logged_surcharge_per_kwh
+        The surcharge in those prices, if an earlier release has read them. It includes no VAT.
     second_source
         The URL of a known public service with the same market price, which fills the gaps.
     eur_rate
@@ -87,8 +96,12 @@ class Source(
     public: bool | None = None
     min_kw: float = 0.0
     includes_vat_percent: Annotated[float, msgspec.Meta(ge=0.0, le=100.0)] | None = None
-    logged_vat_percent: Annotated[float, msgspec.Meta(ge=0.0, le=30.0)] | None = None
-    logged_vat_until: Annotated[str, msgspec.Meta(pattern=r"^(\d{4}-\d\d-\d\d)?$")] = ""
+    logged_vat_percent: Annotated[float, msgspec.Meta(ge=0.0, le=LOGGED_VAT_PERCENT_MAX)] | None = (
+        None
+    )
+    logged_vat_from: Annotated[str, msgspec.Meta(pattern=_DAY_OR_EMPTY)] = ""
+    logged_vat_until: Annotated[str, msgspec.Meta(pattern=_DAY_OR_EMPTY)] = ""
+    logged_surcharge_per_kwh: Annotated[float, msgspec.Meta(ge=-1e6, le=1e6)] = 0.0
     second_source: str = ""
     eur_rate: Annotated[float, msgspec.Meta(gt=0.0)] | None = None
 

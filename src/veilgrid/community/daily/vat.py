@@ -42,11 +42,8 @@ def net_of_vat(config: InputsFile, vat_percent: float) -> tuple[InputsFile, list
 
 def reading_vat(source: Source, vat_percent: float) -> ReadingVat:
     """Return what is known of the VAT in a source's prices after `net_of_vat`."""
-    net = _net_source(source, vat_percent)
-    percent = _remaining_percent(net, vat_percent)
-    if percent == 0.0 and net == source:
-        return ReadingVat(0.0)
-    return ReadingVat(percent, source.surcharge_per_kwh, was_removed=net != source)
+    percent = _remaining_percent(_net_source(source, vat_percent), vat_percent)
+    return ReadingVat(0.0) if percent == 0.0 else ReadingVat(percent, source.surcharge_per_kwh)
 
 
 def unknown_vat(config: InputsFile, vat_percent: float) -> list[Finding]:
