@@ -1,11 +1,12 @@
 """The questions about unclear meter files, on a terminal and without one."""
 
 import json
+import re
 
 import pytest
 from click.testing import CliRunner
 
-from tests.scenario.test_meter_files import ANNA, BEN, CAFE, HOURS, table
+from tests.scenario.test_meter_files import ANNA, BEN, CAFE, HOURS, SUN, assert_energy, read, table
 from veilgrid.cli.billing import questions
 from veilgrid.cli.new import new
 from veilgrid.scenario.meters.questions import UnclearInput
@@ -54,6 +55,60 @@ def test_a_script_gets_a_tried_setting_and_nothing_is_written(downloads):
     assert isinstance(error, UnclearInput)
     assert 'columns = { "Xa" = "import", "Xb" = "export" }\n# mill: ' in str(error)
     assert (downloads / "meters.toml").read_text() == before
+
+
+def with_three_decimals(kwh, mark="."):
+    """Return an export in which every number may also have a thousands separator."""
+    rows = (f"{time}\t{value:.3f}\n" for time, value in zip(HOURS, kwh, strict=True))
+    return "time\tDemand (kWh)\n" + "".join(rows).replace(".", mark)
+
+
+@pytest.mark.parametrize("mark", ".,")
+def test_the_decimal_mark_is_asked_once_and_saved(tmp_path, monkeypatch, mark):
+    (folder := tmp_path / "downloads").mkdir()
+    (folder / "anna_2026-06.csv").write_text(with_three_decimals(1 + ANNA, mark))
+    monkeypatch.setattr(questions, "is_interactive", lambda: True)
+    result = new_community(folder, "first", typed=f"{mark}\n")
+    assert f"{(1 + ANNA).sum():.1f} kWh drawn" in result.output
+    assert f'decimal = "{mark}"' in (folder / "meters.toml").read_text()
+    (folder / "anna_2026-06.csv").rename(folder / "anna_2026-07.csv")
+    assert new_community(folder, "second").exit_code == 0
+
+
+def test_the_setting_decimal_decides_only_what_the_cells_leave_open():
+    thousands = with_three_decimals(1 + ANNA).replace("kWh", "Wh")
+    assert_energy(read(thousands, "anna.csv", 'decimal = ","').meters["anna"], 1 + ANNA)
+    commas = with_three_decimals(CAFE, ",")
+    assert_energy(read(commas, "cafe.csv", 'decimal = "."').meters["cafe"], CAFE)
+    with pytest.raises(UnclearInput, match='decimal = ","'):
+        read(re.sub(r"1\.\d+", "950", thousands, count=1), "anna.csv")
+
+
+def test_the_first_error_names_every_file_and_has_the_totals():
+    files = {
+        "anna_2026-06.csv": with_three_decimals(1 + ANNA),
+        "weir_2026-06.csv": table(Xa=BEN, Xb=CAFE),
+    }
+    with pytest.raises(UnclearInput) as caught:
+        read(files, unit="kWh")
+    text = str(caught.value)
+    assert 'write decimal = "." under [[meter]] with file = "anna_*.csv"' in text
+    assert 'with file = "weir_*.csv"' in text
+    assert re.search(rf"# anna: .* {(1 + ANNA).sum():.1f} kWh drawn.*\n# weir: ", text)
+    files["anna_2026-06.csv"] = table(usage=ANNA + 1e6)
+    with pytest.raises(UnclearInput, match=r"anna_2026-06\.csv row 2"):
+        read(files, unit="kWh", power_max_kw=50)
+
+
+def test_a_single_column_gets_one_question_which_enter_does_not_answer(tmp_path, monkeypatch):
+    (folder := tmp_path / "downloads").mkdir()
+    (folder / "anna_kwh.csv").write_text(table(usage=ANNA))
+    (folder / "mill_kwh.csv").write_text(table(Xa=SUN))
+    monkeypatch.setattr(questions, "is_interactive", lambda: True)
+    result = new_community(folder, "first", typed="\nExport\n")
+    assert f"{SUN.sum():.1f} kWh fed in" in result.output
+    assert "different members" not in result.output
+    assert result.output.count("Type a word from the list, such as export.") == 1
 
 
 def test_the_offsets_of_the_files_replace_the_default_zone_but_not_a_stated_one(tmp_path):

@@ -25,6 +25,7 @@ from veilgrid.report.statements import save_bill
 JUNE = "2025-06-01_2025-06-02"
 NEXT_TENANT = TABLE.replace("Anna Müller-Dvořák", "Nora Neu")
 TARIFF = "buy [EUR/kWh],sell [EUR/kWh],vat [%]\n0.30,0.06,20\n"
+SHARED_ONLY = ("--shared-only", "--community-price", "0.15 EUR/kWh", "--json")
 
 
 class Treasurer(Office):
@@ -235,6 +236,38 @@ def test_save_bill_compares_the_reading_as_the_command_does(tmp_path):
     with pytest.raises(InputError, match="billed ben, for whom"):
         save_bill(july, tmp_path)
     assert save_bill(july, tmp_path, confirm_missing=True).is_new
+
+
+@pytest.mark.usefixtures("without_files")
+def test_an_advance_that_the_previous_period_deducted_gets_a_warning(office):
+    members = office.folder / "members.csv"
+
+    def warnings(advance, month):
+        members.write_text(f"member,prepaid [EUR]\nanna,{advance}\nben,\ncafe,0\nschool,\n")
+        remarks = office.bill("--members", members, month=month)["remarks"]
+        return [text for text in remarks if "prepaid" in text]
+
+    assert warnings(5, month=6) == warnings(5, month=6) == []
+    [warning] = warnings(5, month=7)
+    assert f"5.00 EUR for anna again, as in the period {JUNE}" in warning
+    assert warnings("", month=7) == warnings(5, month=8) == []
+
+
+def test_only_another_metering_point_in_a_members_file_gets_a_warning(tmp_path):
+    listed, other = (f"AT00300000000000000000000000{number}" for number in (12345, 54321))
+    members, folder = tmp_path / "members.csv", tmp_path / "meters"
+    members.write_text(f"member,meter\nanna,{listed}\n")
+    folder.mkdir()
+
+    def warnings(title):
+        rows = readings()["anna"][:48].rename("import [kWh]").to_csv(index_label="time")
+        (folder / "anna.csv").write_text(title + rows)
+        result = run([str(folder), "--members", str(members), *SHARED_ONLY])
+        return [text for text in result["remarks"] if listed in text]
+
+    assert warnings("") == warnings(f"Metering point: {listed}\n\n") == []
+    [warning] = warnings(f"Metering point: {other}\n\n")
+    assert other in warning
 
 
 def test_advance_payments_and_a_shared_meter_appear_on_the_documents(office):

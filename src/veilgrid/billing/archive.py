@@ -184,12 +184,41 @@ def pinned_names(archive: Path | None) -> list[str]:
     return next((list(record.inputs.meters) for record in records if record and record.inputs), [])
 
 
+def _previous_bill(terms: BillingTerms, archive: Path) -> Bill | None:
+    """Return the bill in force for the last closed period before these terms, if there is one."""
+    earlier = [folder for folder in period_folders(archive) if folder.name < terms.period()]
+    return load_period(max(earlier)).bill if earlier else None
+
+
+def repeated_advances(
+    terms: BillingTerms, advance_cents: Mapping[str, int], archive: Path | None
+) -> list[Finding]:
+    """Return a warning for each advance payment that the previous period has deducted as well.
+
+    It may be a fixed instalment, or be left over in a table of members that was used again.
+    """
+    previous = _previous_bill(terms, archive) if archive and any(advance_cents.values()) else None
+    if previous is None:
+        return []
+    return [
+        Finding(
+            "column prepaid",
+            f"deducts {statement.prepaid_cents / 100:.2f} {terms.currency} for {statement.member} "
+            f"again, as in the period {previous.terms.period()}",
+            f"unless that amount was paid again for {terms.period()}, empty the cell and repeat "
+            "the command, which corrects the bill",
+        )
+        for statement in previous.statements
+        if statement.prepaid_cents
+        and statement.prepaid_cents == advance_cents.get(statement.member)
+    ]
+
+
 def earlier_producers(terms: BillingTerms, archive: Path) -> set[str]:
     """Return the members that fed in more than they drew in the last period before these terms."""
-    earlier = [folder for folder in period_folders(archive) if folder.name < terms.period()]
-    if not earlier:
+    bill = _previous_bill(terms, archive)
+    if bill is None:
         return set()
-    bill = load_period(max(earlier)).bill
     return {s.member for s in bill.statements if s.totals.fed_in > s.totals.drawn} | set(
         bill.terms.producers
     )

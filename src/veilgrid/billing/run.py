@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 
 from veilgrid.billing.addresses import read_addresses, with_addresses
-from veilgrid.billing.archive import earlier_producers, load_closed, pinned_names
+from veilgrid.billing.archive import earlier_producers, load_closed, pinned_names, repeated_advances
 from veilgrid.billing.input_record import InputRecord, meter_aspects
 from veilgrid.billing.inputs import meters, options, prices
 from veilgrid.billing.inputs.members import listed_names, read_contracts
@@ -191,7 +191,10 @@ def bill(
     )
     closed = None if folder is None or change_terms else load_closed(terms, folder)
     terms = _settle_scope(terms, closed, diagnostics)
-    diagnostics.warnings += _check_prices(terms, buy)
+    diagnostics.warnings += [
+        *_check_prices(terms, buy),
+        *repeated_advances(terms, contracts.advance_cents, folder),
+    ]
     substation_kwh = meters.substation_series(main_meter, terms, diagnostics)
     matched = meters.match_meters(data, terms)
     meters.check_roles(terms, matched, contracts.is_producer, diagnostics)

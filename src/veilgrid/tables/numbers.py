@@ -22,6 +22,7 @@ NO_READING: Final = re.compile(
     r"|[-–]+|nan|#?n/?[aev]|null|none|unknown|unavailable", re.IGNORECASE
 )
 """The cells that stand for a missing value."""
+AMBIGUOUS_ADVICE: Final = "write one of the two in full"
 _PLAIN: Final = {
     mark: re.compile(rf"(?:(?:-?\d{{1,15}}(?:[{mark}]\d+)?)?\n)*+", re.ASCII) for mark in ".,"
 }
@@ -174,7 +175,7 @@ class NumericColumn:
                     "other cells use both decimal marks" if marks else "no other cell shows which"
                 )
                 problem = f"is {text!r}, which is {readings}, and {cause}"
-                self._reject(text, f"{problem}: write one of the two in full")
+                self._reject(text, f"{problem}: {AMBIGUOUS_ADVICE}")
             elif cell_scale is None:
                 self._reject(text, f"is {text!r}, which has the wrong unit for column {self.name}")
             else:
@@ -214,21 +215,32 @@ class NumericColumn:
 
 
 def normalise_numbers(
-    file: str, columns: Collection[NumericColumn], separator: str, diagnostics: Diagnostics
+    file: str,
+    columns: Collection[NumericColumn],
+    separator: str,
+    diagnostics: Diagnostics,
+    decimal: str = "",
 ) -> None:
     """Give the cells of a file's columns their canonical text, and warn of interpreted ones.
 
     An ambiguous number such as 1.250 is resolved by the other cells of its column, and then by
-    those of the file. If these do not decide it, a comma-separated file is assumed to use decimal
-    points, as the format specifies. Otherwise the cell is :class:`InvalidCell`.
+    those of the file. If these do not decide it, the mark ``decimal`` does. Without one, a
+    comma-separated file has decimal points, and in others the cell is :class:`InvalidCell`.
     """
     marks = [column.decimal_marks() for column in columns]
     file_marks = set[str]().union(*marks)
     examples: dict[str, str] = {}
     for column, column_marks in zip(columns, marks, strict=True):
-        column.normalise(column_marks or file_marks, separator, examples)
+        shown = column_marks or file_marks
+        column.normalise({decimal} if decimal and len(shown) != 1 else shown, separator, examples)
     for example in examples.values():
         diagnostics.add_warning(file, example)
+
+
+def likely_mark(cells: Collection[str]) -> str:
+    """Guess the decimal mark of ambiguous numbers: 1.250 has decimals, unless it is beside 950."""
+    has_hundreds = any(len(cell) == 3 and cell.isdecimal() for cell in cells)
+    return "," if any("," in cell for cell in cells) != has_hundreds else "."
 
 
 def _resolve_mark(numeral: Numeral, marks: set[str], separator: str) -> str | None:
@@ -250,7 +262,11 @@ def _multiply(text: str, scale: Decimal) -> str:
 
 
 def parse_columns(
-    file: str, columns: Sequence[Sequence[str]], separator: str, diagnostics: Diagnostics
+    file: str,
+    columns: Sequence[Sequence[str]],
+    separator: str,
+    decimal: str,
+    diagnostics: Diagnostics,
 ) -> list[Numbers]:
     """Parse columns in their own units, and warn only where a mark separates thousands."""
     distinct = [list(dict.fromkeys(cells)) for cells in columns]
@@ -260,7 +276,7 @@ def parse_columns(
         ]
         return [Numbers(_look_up(*pair)) for pair in zip(tables, columns, strict=True)]
     parsed = [NumericColumn(str(number), cells) for number, cells in enumerate(columns)]
-    normalise_numbers(file, parsed, separator, Diagnostics())
+    normalise_numbers(file, parsed, separator, Diagnostics(), decimal)
     for column in parsed:
         for text, numeral in column.numerals.items():
             is_ambiguous = "" != numeral.with_point != numeral.with_comma != ""

@@ -76,8 +76,12 @@ def check_assignment(
     for connection, parts in zip(terms.connections(), terms.connection_parts(), strict=True):
         if connection.name in meters:
             name = meters[connection.name].name
-            if data.find(connection.meter) is None:
-                problem = f"has no meter {connection.meter}, so {name} is billed in its place"
+            points = meters[connection.name].metering_points
+            if points and data.find(connection.meter) is None:
+                problem = (
+                    f"has no meter {connection.meter}, so {name} is billed in its place, although "
+                    f"its readings state the metering point {format_names(points)}"
+                )
                 diagnostics.add_warning(data.source, problem)
             uses[name] = uses.get(name, np.zeros(len(parts))) + parts
     known = {meter.name for name in listed if (meter := data.find(name))}

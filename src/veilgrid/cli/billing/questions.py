@@ -75,6 +75,9 @@ def _ask_for_roles(question: Question) -> dict[str, str]:
         cells = ", ".join(cell or "empty" for cell in question.samples[header])
         hint = f"at 3, 12 and 19 o'clock: {cells}; " if cells else ""
         text = escape_controls(f"{header} ({hint}probably {proposed})")
-        choice = click.Choice(list(COLUMN_ROLES), case_sensitive=False)
-        roles[header] = click.prompt(text, type=choice, show_choices=False, err=True)
+        while True:
+            roles[header] = click.prompt(text, "", show_default=False, err=True).strip().casefold()
+            if roles[header] in COLUMN_ROLES:
+                break
+            _say(f"Type a word from the list, such as {proposed}. Enter alone confirms no guess.")
     return roles

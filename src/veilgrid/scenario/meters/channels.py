@@ -22,7 +22,13 @@ from veilgrid.scenario.series.labels import Label
 from veilgrid.scenario.series.settings import Unclear
 from veilgrid.scenario.series.times import DAY, Axis, Fault
 from veilgrid.tables.diagnostics import format_more_rows, format_names
-from veilgrid.tables.numbers import Numbers, parse_columns, parse_quantity
+from veilgrid.tables.numbers import (
+    AMBIGUOUS_ADVICE,
+    Numbers,
+    likely_mark,
+    parse_columns,
+    parse_quantity,
+)
 
 _ESTIMATED: Final = re.compile(
     r"\bL[23]\b|^E(ST)?$|ersatz|gesch(at|ätzt)|estim|fraglich|interpol|rechnerisch|substitut", re.I
@@ -147,7 +153,8 @@ class TableReader:
     def _read_candidates(self, file_unit: str) -> list[_Candidate]:
         table, grid = self._table, self._grid
         texts = [self._cells(column.position) for column in table.columns]
-        parsed = parse_columns(grid.file, texts, grid.separator, self._diagnostics)
+        mark = self._settings.decimal
+        parsed = parse_columns(grid.file, texts, grid.separator, mark, self._diagnostics)
         sizes = np.full(len(grid.rows), -1.0)
         for numbers in parsed:
             sizes = np.fmax(sizes, np.abs(numbers.values))
@@ -202,18 +209,24 @@ class TableReader:
     def _report_bad_cells(
         self, position: int, numbers: Numbers, axis: Axis, begins: Floats
     ) -> None:
-        grid = self._grid
-        for index in (
-            np.flatnonzero(np.isnan(numbers.values[axis.rows])) if numbers.problems else ()
-        ):
-            cell = grid.columns[position][axis.rows[index]]
+        if not numbers.problems:
+            return
+        grid, cells = self._grid, self._grid.columns[position]
+        ask = self._settings.unclear(grid.file, "", "", decimal=likely_mark(cells))
+        for index in np.flatnonzero(np.isnan(numbers.values[axis.rows])):
+            cell = cells[axis.rows[index]]
             if problem := numbers.problems.get(cell):
                 where = grid.location(position, int(grid.lines[axis.rows[index]]))
                 advice = "leave the cell empty if the reading is missing"
-                if is_number := parse_quantity(cell)[0] > 0:
-                    advice = "save the file without thousands separators"
-                fault = Fault(where, problem, advice, is_skippable=not is_number)
-                self._context.faults.append(replace(fault, instant=begins[index]))
+                fault = Fault(where, problem, advice, is_skippable=not parse_quantity(cell)[0] > 0)
+                if problem.endswith(AMBIGUOUS_ADVICE):
+                    problem = problem.removesuffix(f": {AMBIGUOUS_ADVICE}")
+                    fault = Fault(where, problem, ask.advice, grid.file, ask.proposal)
+                # Unread numbers must not shorten a period that follows from the readings.
+                is_open = fault.proposal and not (self._context.horizon or self._context.first_day)
+                self._context.faults.append(
+                    fault if is_open else replace(fault, instant=begins[index])
+                )
 
     def _candidate(
         self, column: Column, group: Label, axis: Axis, values: Floats, unit: str

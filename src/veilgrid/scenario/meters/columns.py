@@ -23,7 +23,7 @@ from veilgrid.scenario.series.shapes import Grid
 from veilgrid.scenario.series.time_columns import is_time, split_words
 from veilgrid.scenario.series.times import DAY, usual_step
 from veilgrid.tables.diagnostics import Diagnostics, format_names, suggest_name
-from veilgrid.tables.numbers import NO_READING, parse_columns, parse_quantity
+from veilgrid.tables.numbers import NO_READING, likely_mark, parse_columns, parse_quantity
 from veilgrid.tables.reader import TOTALS_LABEL
 
 _CODE_DIGITS_MIN: Final = 7
@@ -285,7 +285,8 @@ class Table:
     def _parse(self, position: int, unit: str) -> Floats:
         """Return the numbers of the timed rows in kWh, as far as the header and the step tell."""
         cells = self.grid.columns[position]
-        (numbers,) = parse_columns(self.grid.file, [cells], self.grid.separator, Diagnostics())
+        mark = self.settings.decimal or likely_mark(cells)
+        (numbers,) = parse_columns("", [cells], self.grid.separator, mark, Diagnostics())
         factor = {"W": 1e-3, "M": 1e3}.get(unit[:1], 1.0)
         if unit.endswith("W"):
             factor *= usual_step(self.times.clock[self.rows]) / 60

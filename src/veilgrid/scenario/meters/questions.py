@@ -1,6 +1,5 @@
 """Turn what meter files leave unclear into questions, and their answers into settings."""
 
-import glob
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
@@ -27,7 +26,7 @@ class Question:
     Attributes
     ----------
     scope
-        The keys ``file`` or ``header`` of a section that applies to those files.
+        The keys of their section that need no answer, such as ``file`` or ``header``.
     proposal
         The other keys, with the most likely answers.
     samples
@@ -97,20 +96,23 @@ def _question(file: str, findings: Sequence[Unclear], survey: Survey) -> Questio
         is_by_file |= len(survey.roles) < 2
     if columns:
         proposal["columns"] = columns
-    scope: Section = {"file": with_any_date(glob.escape(file))} if is_by_file else {}
+    scope: Section = {"file": with_any_date(file)} if is_by_file else {}
     if "file" in proposal:
         scope = {"file": proposal.pop("file")}
     if header and (columns or not is_by_file):
         scope["header"] = header
+    if columns and len(survey.roles) == 1:
+        scope["table"] = proposal.pop("table")
     samples = {title: survey.samples.get(title, []) for title in columns}
     return Question(findings[0], (file,), scope, proposal, samples)
 
 
 def try_proposals(
     questions: Sequence[Question], read: Callable[[list[Section]], MeterData]
-) -> Finding | None:
-    """Return the settings with which the files can be read, and the totals that they give."""
+) -> tuple[list[Finding], Finding | None]:
+    """Return the errors behind the questions, and any settings that work, with their totals."""
     by_scope: dict[str, Section] = {}
+    errors: list[Finding] = []
     for _ in range(_ROUNDS_MAX):
         before = dict(by_scope)
         for question in questions:
@@ -123,10 +125,9 @@ def try_proposals(
         sections = list(by_scope.values())
         try:
             data = read(sections)
-        except UnclearInput as error:
-            questions = error.questions
-        except InputError:
-            break
+        except InputError as error:
+            errors += error.findings
+            questions = error.questions if isinstance(error, UnclearInput) else ()
         else:
             lines = data.describe()
             if len(lines) > _METERS_SHOWN_MAX:
@@ -136,8 +137,8 @@ def try_proposals(
                 "needs the answers. These are a guess with which the files can be read; add them "
                 f"if the totals are right:\n\n{format_sections(sections)}{totals}"
             )
-            return Finding(SETTINGS_FILE, problem)
-    return None
+            return errors, Finding(SETTINGS_FILE, problem)
+    return errors, None
 
 
 def format_sections(sections: Iterable[Mapping[str, Any]]) -> str:

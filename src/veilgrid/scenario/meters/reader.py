@@ -55,13 +55,17 @@ def read_meters(
     try:
         return read(options, diagnostics, [])
     except UnclearInput as error:
-        # The totals do not depend on the zone, which the files may lack as well.
-        for zone in dict.fromkeys([options.zone, options.zone or "UTC"]):
-            trial = partial(read, replace(options, zone=zone), Diagnostics())
-            if tried := options.tries_settings and try_proposals(error.questions, trial):
-                findings = [*error.findings, tried]
-                raise UnclearInput(findings, error.questions, error.settings_path) from None
-        raise
+        if not options.tries_settings:
+            raise
+        later, tried = try_proposals(error.questions, partial(read, options, Diagnostics()))
+        if not (tried or options.zone):  # The totals do not depend on the zone, if that is lacking.
+            in_utc = partial(read, replace(options, zone="UTC"), Diagnostics())
+            _, tried = try_proposals(error.questions, in_utc)
+        # A further error in a file that is asked about may stem from a wrong guess.
+        asked = tuple(file for question in error.questions for file in question.files)
+        others = [finding for finding in later if not finding.where.startswith(asked)]
+        findings = dict.fromkeys(filter(None, [*error.findings, *others, tried]))
+        raise UnclearInput(findings, error.questions, error.settings_path) from None
 
 
 def is_export(grid: Grid, settings: FileSettings, options: MeterOptions, horizon: Horizon) -> bool:

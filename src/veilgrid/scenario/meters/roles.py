@@ -5,7 +5,6 @@ There, ``anna export`` is anna's feed-in, and ``Huber Export GmbH`` is a firm: a
 other words counts only if the values or another header support it.
 """
 
-import glob
 from collections.abc import Sequence
 from dataclasses import replace
 from itertools import filterfalse, permutations
@@ -89,7 +88,7 @@ def _ask_for_columns(table: Table, problem: str, remedy: str) -> NoReturn:
     error = table.settings.unclear(
         file, table.grid.header_location, problem, remedy, columns=columns
     )
-    proposal = {"file": labels.with_any_date(glob.escape(file)), "columns": columns}
+    proposal = {"file": labels.with_any_date(file), "columns": columns}
     raise InputError(
         [replace(error, proposal=proposal) if roles else Finding(error.where, problem)]
     )

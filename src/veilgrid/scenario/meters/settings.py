@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from veilgrid.scenario.discovery import InputFile
 from veilgrid.scenario.meters.model import DIRECTIONS, UnclearFlow
-from veilgrid.scenario.series.labels import Label, meter_unit
-from veilgrid.scenario.series.settings import TIME_CHOICES, TableSettings, Unclear, expected_value
+from veilgrid.scenario.series.labels import Label, meter_unit, with_any_date
+from veilgrid.scenario.series.settings import TABLE_CHOICES, TableSettings, Unclear, expected_value
 from veilgrid.scenario.toml_files import read_toml, toml_value
 from veilgrid.tables.diagnostics import Diagnostics, suggest_name
 
@@ -27,7 +27,7 @@ COLUMN_ROLES: Final = {
 }
 """The values of the setting ``columns``, with their meanings."""
 CHOICES: Final = {
-    **TIME_CHOICES,
+    **TABLE_CHOICES,
     "direction": DIRECTIONS,
     "missing": ("estimate", "zero"),
     "outliers": ("drop", "keep"),
@@ -36,6 +36,7 @@ KEY_QUESTIONS: Final = {
     "table": "Do the columns belong to different members?",
     "name": "Which member do the files belong to?",
     "unit": "What is the unit of the numbers?",
+    "decimal": "Is the decimal mark a point or a comma?",
     "dates": "In which order are the dates?",
     "date": "Which column has the dates?",
     "time": "Which column has the right times?",
@@ -98,8 +99,9 @@ def ask_roles(
 
 
 def advise(file: str, setting: str) -> str:
-    """Return the remedy that consists in a setting for a file."""
-    return f'write {setting} under [[meter]] with file = "{file}" in {SETTINGS_FILE}'
+    """Return the remedy that consists in a setting for a file and, as a rule, its later months."""
+    pattern = file if setting.startswith(("name", "outliers")) else with_any_date(file)
+    return f'write {setting} under [[meter]] with file = "{pattern}" in {SETTINGS_FILE}'
 
 
 def read_sections(file: InputFile, diagnostics: Diagnostics) -> list[dict[str, Any]]:

@@ -8,6 +8,7 @@ other parts.
 This module is the table of words. A word only proposes a role, and the meter reader decides.
 """
 
+import glob
 import re
 import unicodedata
 from collections.abc import Collection
@@ -461,5 +462,6 @@ def _is_filler(word: str) -> bool:
 
 def with_any_date(file: str) -> str:
     """Return the pattern for a file and those that differ from it only in their dates."""
-    stem = EXTENSIONS.sub("", file)
-    return _DATE.sub(lambda date: "*" * bool(date[1]) or date[0], stem) + file[len(stem) :]
+    pattern = glob.escape(file)
+    stem = EXTENSIONS.sub("", pattern)
+    return _DATE.sub(lambda date: "*" * bool(date[1]) or date[0], stem) + pattern[len(stem) :]

@@ -9,7 +9,11 @@ from veilgrid.errors import Finding
 from veilgrid.scenario.series.time_columns import parse_zone
 from veilgrid.scenario.toml_files import toml_value
 
-TIME_CHOICES: Final = {"dates": ("day first", "month first"), "times": ("start", "end")}
+TABLE_CHOICES: Final = {
+    "dates": ("day first", "month first"),
+    "times": ("start", "end"),
+    "decimal": (".", ","),
+}
 
 
 @dataclass(frozen=True)
@@ -39,8 +43,8 @@ class TableSettings(ABC):
         The columns with the start of a row, with its date, and with its end.
     time_zone
         The zone of times that have no offset.
-    times, dates
-        One of their :data:`TIME_CHOICES`: what a time marks, and the order of day and month.
+    times, dates, decimal
+        Their :data:`TABLE_CHOICES`: what a time marks, the order of dates, and the decimal mark.
     ignore
         The columns that are not read.
     cumulative
@@ -56,6 +60,7 @@ class TableSettings(ABC):
     time_zone: str = ""
     times: str = ""
     dates: str = ""
+    decimal: str = ""
     unit: str = ""
     ignore: Sequence[str] = ()
     cumulative: bool | None = None

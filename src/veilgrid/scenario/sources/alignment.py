@@ -108,7 +108,7 @@ def _parse(
         NumericColumn(term.header, grid.columns[term.position], unit, target, hours)
         for term, unit in zip(terms, units, strict=True)
     ]
-    normalise_numbers(grid.file, columns, grid.separator, table.diagnostics)
+    normalise_numbers(grid.file, columns, grid.separator, table.diagnostics, table.source.decimal)
     parsed = [column.numbers() for column in columns]
     for term, unit, numbers in zip(terms, units, parsed, strict=True):
         if unit and target and conversion_factor(unit, target, hours) is None:

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from typing import Any, Final
 
-from veilgrid.scenario.series.settings import TIME_CHOICES, TableSettings, expected_value
+from veilgrid.scenario.series.settings import TABLE_CHOICES, TableSettings, expected_value
 from veilgrid.scenario.settings import FILE, SECTIONS
 from veilgrid.scenario.tariff.formula import PriceFormula, read_formula
 from veilgrid.tables.diagnostics import Diagnostics, suggest_name
@@ -18,7 +18,7 @@ from veilgrid.tables.units import stem_and_unit, unit_of
 TARIFF_FILE: Final = "tariff.csv"
 LOAD_FILE: Final = "load_p_mw.csv"
 FORECAST_FILE: Final = "available_mw.csv"
-_CHOICES: Final = {**TIME_CHOICES, "missing": ("reject", "zero", "previous-day")}
+_CHOICES: Final = {**TABLE_CHOICES, "missing": ("reject", "zero", "previous-day")}
 _TARIFF_KEYS: Final = ("price", "buy", "sell")
 
 

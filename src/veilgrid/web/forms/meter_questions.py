@@ -12,7 +12,8 @@ from veilgrid.scenario.meters.questions import Question
 from veilgrid.scenario.meters.settings import COLUMN_ROLES, KEY_QUESTIONS, choices_of, is_valid
 
 _YES_OR_NO: Final = ("yes", "no")
-_CHOICES: Final = [choice for key in KEY_QUESTIONS if key != "unit" for choice in choices_of(key)]
+_WORDED_KEYS: Final = [key for key in KEY_QUESTIONS if key not in ("unit", "decimal")]
+_CHOICES: Final = [choice for key in _WORDED_KEYS for choice in choices_of(key)]
 _QUESTIONS: Final = {key: Notice(f"meter_key_{key}", text) for key, text in KEY_QUESTIONS.items()}
 _ROLES: Final = {role: Notice(f"meter_role_{role}", text) for role, text in COLUMN_ROLES.items()}
 _VALUES: Final = {
