@@ -134,7 +134,9 @@ class Balance:
         measured = np.where(series.quality == Quality.MEASURED, series.kwh, np.nan)
         is_solar = any(faults.looks_solar(kwh, self._hours) for kwh in (series.kwh, measured))
         is_unmarked = not (channel.label.role or channel.is_table or channel.is_named)
-        is_solar |= is_unmarked and Column(series.kwh.copy, self._hours).follows_sun
+        lit_hours = np.unique(self._hours[np.nan_to_num(series.kwh) != 0])
+        if is_unmarked and len(lit_hours) >= faults.SOLAR_HOURS_MIN:
+            is_solar |= Column(series.kwh.copy, self._hours).follows_sun
         if days >= (3 if channel.is_table else 1) and is_solar:
             problem = "is zero at night and peaks at noon, like feed-in, but is not marked as such"
             series.ask(problem, "export", _OTHER_DIRECTIONS)

@@ -14,6 +14,8 @@ from veilgrid.tables.units import format_power
 
 GLITCH_KW_MIN: Final = 45.0
 """A household's connection of 3 x 63 A delivers less than this, so a charger is no glitch."""
+SOLAR_HOURS_MIN: Final = 5
+"""A plant yields in at least this many hours of the day; a shorter block at noon is a load."""
 _POSSIBLE_KW_MAX: Final = 1e9
 _GLITCH_FACTOR: Final = 10.0
 _GLITCH_SHARE_MAX: Final = 0.002
@@ -85,7 +87,7 @@ def looks_solar(kwh: Floats, hour_of_day: NDArray[np.int64]) -> bool:
     counts = np.bincount(hour_of_day[~np.isnan(kwh)], minlength=24)
     profile = np.bincount(hour_of_day, np.nan_to_num(kwh), 24) / counts.clip(min=1)
     peak, lit = int(profile.argmax()), np.flatnonzero(profile > 0.005 * profile.max())
-    if not 9 <= peak <= 15 or len(lit) < 5:
+    if not 9 <= peak <= 15 or len(lit) < SOLAR_HOURS_MIN:
         return False
     is_one_arc = lit[-1] - lit[0] + 1 == len(lit) and lit[0] >= 3 and lit[-1] <= 22
     return bool(is_one_arc and profile[lit[[0, -1]]].max() < 0.5 * profile[peak])
