@@ -98,7 +98,7 @@ class OperatorBilling(BillingClient):
             try:
                 vat = VatRemoval(log, days[-1])
                 for day in days:
-                    vat.changes_day(day)
+                    vat.check_day(day)
             except VeilgridError as error:
                 return str(error)
         return ""

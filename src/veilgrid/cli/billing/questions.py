@@ -79,5 +79,5 @@ def _ask_for_roles(question: Question) -> dict[str, str]:
             roles[header] = click.prompt(text, "", show_default=False, err=True).strip().casefold()
             if roles[header] in COLUMN_ROLES:
                 break
-            _say(f"Type a word from the list, such as {proposed}. Enter alone confirms no guess.")
+            _say(f"Type a word from the list, such as {proposed}. There is no default.")
     return roles

@@ -74,16 +74,13 @@ class VatRemoval:
             raise InputError([self._unrecorded_error(day, quantity)])
         return reading
 
-    def changes_day(self, day: str) -> bool:
-        """Return whether the log has prices of a day that include VAT; raises as `net_reading`."""
+    def check_day(self, day: str) -> None:
+        """Raise the error of `net_reading` if a day's logged prices would hold the bill."""
         if not self.is_needed:
-            return False
-        changes = [
-            self.net_reading(day, quantity, reading) != reading
-            for quantity in PRICES
-            for reading in logged_readings(self._log, day, quantity)
-        ]
-        return any(changes)
+            return
+        for quantity in PRICES:
+            for reading in logged_readings(self._log, day, quantity):
+                self.net_reading(day, quantity, reading)
 
     def with_remarks(self, warnings: Sequence[Finding]) -> tuple[Finding, ...]:
         """Return some terms' warnings with a remark on each removed rate, and on no other."""
